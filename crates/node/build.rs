@@ -1,5 +1,6 @@
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let (root, file) = ("../../proto", "kindred/testing/v1/points.proto");
+    let root = "../../proto";
+    let file = "kindred/testing/v1/points.proto";
     println!("cargo:rerun-if-changed={root}/{file}");
     let files = protox::compile([file], [root])?;
     tonic_prost_build::configure().btree_map(".").bytes(".").compile_fds(files)?;

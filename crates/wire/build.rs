@@ -98,10 +98,12 @@ fn for_each_service(pool: &DescriptorPool) -> Result<String, std::fmt::Error> {
     let mut code = String::new();
     for service in pool.services() {
         let package = service.package_name().trim_start_matches("kindred.").replace('.', "::");
-        let (module, name) = (snake_case(service.name()), service.name());
+        let module = snake_case(service.name());
+        let name = service.name();
         writeln!(code, "$callback! {{ $crate::pb::{package}::{module}_server::{name} {{")?;
         for rpc in service.methods() {
-            let (request, reply) = (rust_path(&rpc.input()), rust_path(&rpc.output()));
+            let request = rust_path(&rpc.input());
+            let reply = rust_path(&rpc.output());
             let request =
                 if rpc.is_client_streaming() { format!("tonic::Streaming<${request}>") } else { format!("${request}") };
             let reply = if rpc.is_server_streaming() {

@@ -161,7 +161,9 @@ fn start_cluster_and_clients(
     let all: Vec<usize> = (0..world.setup().nodes).collect();
     let nodes = all.iter().map(|node| world.connector(CLIENT_HOST, &[*node])).collect();
     let clients = NodeClients { nodes, any_node: world.connector(CLIENT_HOST, &all) };
-    let (run_state, spec, env) = (run_state.clone(), spec.clone(), world.env(CLIENT_RNG_STREAM));
+    let run_state = run_state.clone();
+    let spec = spec.clone();
+    let env = world.env(CLIENT_RNG_STREAM);
     if spec.has_event_consumers {
         world.add_webhook(&(Arc::new(SimEndpoint::new(run_state.clone(), &spec)) as _));
     }

@@ -109,7 +109,8 @@ impl Cluster {
     /// Starts the extra node, with one existing node as its only peer. Does not wait until it serves.
     pub fn add(&mut self, region: &str, seed: usize) -> anyhow::Result<()> {
         let ports = free_ports(4)?;
-        let (peer, seed) = (format!("127.0.0.1:{}", ports[3]), &self.nodes[seed]);
+        let peer = format!("127.0.0.1:{}", ports[3]);
+        let seed = &self.nodes[seed];
         let peer_addresses = [(&*seed.name, seed.peer.clone())];
         let spec = NodeSpec { name: EXTRA_NODE, dir_name: EXTRA_NODE, region, peer: &peer, peers: &peer_addresses };
         let mut node = self.prepare_node(spec, &ports[..3])?;
@@ -121,7 +122,9 @@ impl Cluster {
     /// Starts a second process under the name of `node`, with its own directory and ports and one configured peer.
     pub fn add_duplicate(&mut self, node: usize, seed: usize) -> anyhow::Result<()> {
         let ports = free_ports(4)?;
-        let (peer, seed, name) = (format!("127.0.0.1:{}", ports[3]), &self.nodes[seed], &self.nodes[node].name);
+        let peer = format!("127.0.0.1:{}", ports[3]);
+        let seed = &self.nodes[seed];
+        let name = &self.nodes[node].name;
         let peer_addresses = [(&*seed.name, seed.peer.clone())];
         let spec = NodeSpec { name, dir_name: "duplicate", region: REGIONS[node], peer: &peer, peers: &peer_addresses };
         let mut duplicate = self.prepare_node(spec, &ports[..3])?;

@@ -55,9 +55,11 @@ mod tests {
     fn only_the_leading_bits_count() {
         let mut rng = StdRng::seed_from_u64(1);
         for _ in 0..1_000 {
-            let (v4, bit) = (rng.random::<u32>(), rng.random_range(0..32));
+            let v4 = rng.random::<u32>();
+            let bit = rng.random_range(0..32);
             assert_eq!(prefix(Ipv4Addr::from(v4)) == prefix(Ipv4Addr::from(v4 ^ (1 << bit))), bit < 8);
-            let (v6, bit) = (rng.random::<u128>(), rng.random_range(0..128));
+            let v6 = rng.random::<u128>();
+            let bit = rng.random_range(0..128);
             assert_eq!(prefix(Ipv6Addr::from(v6)) == prefix(Ipv6Addr::from(v6 ^ (1 << bit))), bit < 72);
             assert_ne!(prefix(Ipv4Addr::from(v4)), prefix(Ipv6Addr::from(u128::from(v4) << 96)));
         }

@@ -158,7 +158,8 @@ mod tests {
 
     /// Counts the polls of tasks that are always ready, while a chain of urgent tasks runs.
     async fn polls_during_urgent_chain(queue: LowPriorityQueue) -> usize {
-        let (polls, mut backlog) = (Arc::new(AtomicUsize::new(0)), JoinSet::new());
+        let polls = Arc::new(AtomicUsize::new(0));
+        let mut backlog = JoinSet::new();
         for _ in 0..BACKLOG {
             let polls = polls.clone();
             backlog.spawn(queue.run(poll_fn(move |cx| {
@@ -187,7 +188,9 @@ mod tests {
 
     #[tokio::test]
     async fn futures_run_in_order_although_urgent_tasks_never_rest() {
-        let (queue, mut tasks, (done, mut order)) = (queue(), JoinSet::new(), mpsc::unbounded_channel());
+        let queue = queue();
+        let mut tasks = JoinSet::new();
+        let (done, mut order) = mpsc::unbounded_channel();
         for _ in 0..100 {
             tasks.spawn(poll_fn(|cx| {
                 cx.waker().wake_by_ref();
@@ -227,7 +230,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
     async fn no_turn_is_lost_between_threads() {
-        let (queue, mut tasks) = (queue(), JoinSet::new());
+        let queue = queue();
+        let mut tasks = JoinSet::new();
         for _ in 0..BACKLOG {
             tasks.spawn(queue.run(async {
                 for _ in 0..HOPS {

@@ -111,7 +111,8 @@ impl RateLimit {
     }
 
     pub(crate) fn refund(&self, key: &[u8]) {
-        let (key, mut table) = (Key::from(key), self.table.0.lock());
+        let key = Key::from(key);
+        let mut table = self.table.0.lock();
         if let Some(full_at) = table.expiry(&key) {
             table.insert(key, (), full_at.saturating_sub(self.interval.as_u64()));
         }

@@ -89,7 +89,8 @@ impl RefusalDelays {
         (arrived, deadline): (Instant, Instant),
         connection: Option<&ConnectionLoad>,
     ) -> Refusal {
-        let (now, delay) = (Instant::now(), self.duration());
+        let now = Instant::now();
+        let delay = self.duration();
         // A budget replenishes at a known time. A queue has room only when the others stop calling.
         let is_budget = !matches!(refusal.scope, Scope::Shard | Scope::Node | Scope::Incident);
         let delay = if is_budget { delay.min(refusal.retry_after / 2) } else { delay };
@@ -140,7 +141,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn more_clients_cause_no_more_refusals() {
         for clients in [50, 1_500] {
-            let (delays, mut tasks, started) = (Arc::new(RefusalDelays::default()), JoinSet::new(), Instant::now());
+            let delays = Arc::new(RefusalDelays::default());
+            let mut tasks = JoinSet::new();
+            let started = Instant::now();
             for _ in 0..clients {
                 let delays = delays.clone();
                 tasks.spawn(async move {
@@ -166,7 +169,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn nothing_is_delayed_on_a_busy_connection_or_past_the_deadline() {
-        let (delays, connection, now) = (RefusalDelays::default(), ConnectionLoad::new(8), Instant::now());
+        let delays = RefusalDelays::default();
+        let connection = ConnectionLoad::new(8);
+        let now = Instant::now();
         delays.delay(OVERLOAD, (now, now), None).await;
         let queued: Vec<_> = (0..7).map(|_| connection.enter()).collect();
         delay(&delays, OVERLOAD, Some(&connection)).await;

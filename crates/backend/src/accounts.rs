@@ -107,7 +107,8 @@ impl Accounts {
         reason: &str,
         change: Change,
     ) -> Result<Vec<String>, Failure> {
-        let (account, actor) = (account_id(account)?, Actor::changing(backend, reason_code(reason)?));
+        let account = account_id(account)?;
+        let actor = Actor::changing(backend, reason_code(reason)?);
         self.budgets.lock().charge(backend, self.cluster.env.clock.monotonic_ms())?;
         let result = AccountCalls { cluster: &self.cluster, actor, account }.apply(&change).await;
         // A refusal that the cluster caused costs the backend nothing (P7).
@@ -173,7 +174,8 @@ impl AccountCalls<'_> {
 
     /// Ends the primary if it is `session`. Without `session`, ends all sessions.
     async fn sign_out_primary(&self, session: Option<Bytes>) -> Ended {
-        let ((account, request_id), end_companions) = (self.ids(), session.is_none());
+        let (account, request_id) = self.ids();
+        let end_companions = session.is_none();
         let session = session.unwrap_or_default();
         let request =
             account::SignOutPrimaryRequest { account, request_id, session, end_companions, ..Default::default() };
@@ -226,7 +228,8 @@ fn primary(listed: &session::ListSessionsReply) -> Option<Bytes> {
 }
 
 fn summary(record: session::SessionRecord) -> pb::Session {
-    let (role, device) = (role_name(record.role()).to_owned(), record.device.unwrap_or_default());
+    let role = role_name(record.role()).to_owned();
+    let device = record.device.unwrap_or_default();
     pb::Session {
         id: hex(&record.session),
         role,

@@ -92,8 +92,11 @@ mod tests {
             per_minute in 1..50_u32,
             pauses in prop::collection::vec(0..500_u64, 1..300),
         ) {
-            let (backend, limits) = ("a".into(), ChangeLimits { per_minute, per_day: 100 });
-            let (mut budgets, mut now_ms, mut changes) = (ChangeBudgets::new(limits), 0, 0);
+            let backend = "a".into();
+            let limits = ChangeLimits { per_minute, per_day: 100 };
+            let mut budgets = ChangeBudgets::new(limits);
+            let mut now_ms = 0;
+            let mut changes = 0;
             for pause_ms in pauses {
                 now_ms += pause_ms;
                 if let Err(failure) = budgets.charge(&backend, now_ms) {

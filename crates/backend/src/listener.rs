@@ -67,10 +67,13 @@ async fn serve(api: Arc<BackendApi>, tcp: TcpStream, closing: CancellationToken)
         Timeouts { first_request: READ_TIMEOUT, idle: IDLE_TIMEOUT, headers: READ_TIMEOUT, write: WRITE_TIMEOUT };
     let activity = Activity::new(timeouts);
     let io = TokioIo::new(TrackedStream::new(stream, activity.clone()));
-    let (tracked, streams_closing) = (activity.clone(), closing.clone());
+    let tracked = activity.clone();
+    let streams_closing = closing.clone();
     let service = hyper::service::service_fn(move |request: Request<Incoming>| {
         let in_progress = tracked.begin_request(request.version() == Version::HTTP_2);
-        let (api, request, closing) = (api.clone(), request.map(Body::new), streams_closing.clone());
+        let api = api.clone();
+        let request = request.map(Body::new);
+        let closing = streams_closing.clone();
         async move {
             let response = match grpc::is_grpc(request.headers()) {
                 true => grpc::respond(api, request, closing).await,

@@ -77,7 +77,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn valid_change_takes_effect_and_invalid_one_does_not() {
-        let (file, keys) = (tempfile::NamedTempFile::new().unwrap(), ["a".repeat(32), "b".repeat(32)]);
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let keys = ["a".repeat(32), "b".repeat(32)];
         std::fs::write(&file, format!("app {}", keys[0])).unwrap();
         let loaded = SecretFile::<ApiKeys>::load(file.path(), |path| std::fs::read_to_string(path)).unwrap();
         for (text, expected) in [("app short".to_owned(), [true, false]), (format!("app {}", keys[1]), [false, true])] {

@@ -41,7 +41,8 @@ impl FromStr for Name {
 
 fn parse_name(text: &str) -> Option<Name> {
     let (time, rest) = text.strip_suffix(EXTENSION)?.split_once('_')?;
-    let ((date, clock), (cluster, incarnation)) = (time.split_once('T')?, rest.split_once('_')?);
+    let (date, clock) = time.split_once('T')?;
+    let (cluster, incarnation) = rest.split_once('_')?;
     let time = Some(format!("{date}T{}", clock.replace('-', ":"))).filter(|time| time.is_ascii())?;
     let time = humantime::parse_rfc3339(&time).ok()?.duration_since(UNIX_EPOCH).ok()?;
     Some(Name {
@@ -120,7 +121,8 @@ impl Marker {
             (backup, "restored") => Some(Self::Restored { backup: backup.parse().ok()?, incarnation }),
             (backup, fields) => {
                 let mut fields = fields.strip_prefix("plan_")?.split('_');
-                let (id, nodes) = (u64::from_str_radix(fields.next()?, 16).ok()?, fields.next()?.parse().ok()?);
+                let id = u64::from_str_radix(fields.next()?, 16).ok()?;
+                let nodes = fields.next()?.parse().ok()?;
                 let plan = RestorePlan { incarnation, backup: backup.parse().ok()?, id, nodes };
                 let node = fields.next().map(str::parse::<usize>).transpose().ok()?;
                 let marker = Self::Planned { plan, node };

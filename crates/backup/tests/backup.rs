@@ -62,7 +62,8 @@ fn assert_fails<T>(result: Result<T, Error>, text: &str) {
 
 #[test]
 fn messages_are_compressed_and_come_back_unchanged() {
-    let (key, written) = (new_key(), [Vec::new(), noise(100_000), vec![0; 1 << 20]]);
+    let key = new_key();
+    let written = [Vec::new(), noise(100_000), vec![0; 1 << 20]];
     let bytes = file(&key, name(1), &written);
     assert!((100_000..110_000).contains(&bytes.len()), "{}", bytes.len());
     assert!(messages(Reader::open(&bytes[..], &key, &name(1))).unwrap() == written);
@@ -106,7 +107,8 @@ fn the_public_key_is_not_enough_to_make_or_change_a_backup() {
 
     let end_of =
         |start: usize| start + 37 + u32::from_be_bytes(*plaintext[start + 1..].first_chunk().unwrap()) as usize;
-    let (first, second) = (end_of(19), end_of(end_of(19)));
+    let first = end_of(19);
+    let second = end_of(end_of(19));
     let without_first = [&plaintext[..first], &plaintext[second..]].concat();
     let renamed = [&plaintext[..24], name(2).to_string().as_bytes(), &plaintext[first - 32..]].concat();
     let mut changed = plaintext.clone();
@@ -124,9 +126,11 @@ fn the_public_key_is_not_enough_to_make_or_change_a_backup() {
 
 #[test]
 fn the_first_key_encrypts_and_all_decrypt() {
-    let (old, new) = (BackupKey::generate(), BackupKey::generate());
+    let old = BackupKey::generate();
+    let new = BackupKey::generate();
     let [both, old, new] = [format!("{new}\n{old}"), old, new].map(|text| BackupKey::parse(&text).unwrap());
-    let (before, after) = (file(&old, name(1), &[]), file(&both, name(1), &[]));
+    let before = file(&old, name(1), &[]);
+    let after = file(&both, name(1), &[]);
     let read = |bytes: &[u8], key| messages(Reader::open(bytes, key, &name(1)));
     assert!(read(&before, &both).is_ok() && read(&after, &new).is_ok());
     assert_fails(read(&after, &old), "another key");
@@ -165,7 +169,8 @@ fn the_framing_parser_survives_any_input_in_bounded_memory() {
     let identity = age::pq::Identity::generate();
     let key = BackupKey::parse(identity.to_string().expose_secret()).unwrap();
     let sample = age::decrypt(&identity, &file(&key, name(1), &[noise(40), vec![1; 300]])).unwrap();
-    let (mut intact, mut refused) = (0, 0);
+    let mut intact = 0;
+    let mut refused = 0;
     fuzz::run(2, vec![sample], 3_000, |bytes| {
         // DEFLATE expands a byte to at most 1,032, in a vector that doubles.
         let parse = || parse_unauthenticated(bytes).is_ok_and(|(_, mut parts)| parts.all(|part| part.is_ok()));
@@ -176,7 +181,8 @@ fn the_framing_parser_survives_any_input_in_bounded_memory() {
 
 #[test]
 fn an_upload_is_invisible_until_published_and_removed_if_dropped() {
-    let (root, key) = (tempfile::tempdir().unwrap(), new_key());
+    let root = tempfile::tempdir().unwrap();
+    let key = new_key();
     let directory = root.path().join("not/yet é #1");
     let location = open(&directory);
     let mut upload = location.upload(name(1)).unwrap();
@@ -193,7 +199,9 @@ fn an_upload_is_invisible_until_published_and_removed_if_dropped() {
 
 #[test]
 fn a_local_copy_does_not_change_with_the_backup() {
-    let (root, scratch, key) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), new_key());
+    let root = tempfile::tempdir().unwrap();
+    let scratch = tempfile::tempdir().unwrap();
+    let key = new_key();
     let location = open(root.path());
     let backup = save(&location, &key, name(1), &[noise(200_000)]);
     let mut copy = location.copy(&backup, scratch.path(), &mut |_| {}).unwrap();
@@ -206,7 +214,8 @@ fn a_local_copy_does_not_change_with_the_backup() {
 
 #[test]
 fn pruning_deletes_only_authentic_older_backups_of_the_cluster() {
-    let (root, key) = (tempfile::tempdir().unwrap(), new_key());
+    let root = tempfile::tempdir().unwrap();
+    let key = new_key();
     let location = open(root.path());
     for time in [2, 3, 4, 7, 8] {
         save(&location, &key, name(time), &[]);
@@ -251,7 +260,8 @@ fn write_parts(location: &Location, key: &BackupKey, backup: Name) -> Manifest {
 
 #[test]
 fn a_part_is_accepted_only_if_it_is_the_one_in_the_manifest() {
-    let (root, key) = (tempfile::tempdir().unwrap(), new_key());
+    let root = tempfile::tempdir().unwrap();
+    let key = new_key();
     let location = open(root.path());
     let manifest = write_parts(&location, &key, name(1));
     assert!(times(&location).is_empty() && location.list().unwrap().unfinished().contains(&name(1)));
@@ -285,7 +295,8 @@ fn a_part_is_accepted_only_if_it_is_the_one_in_the_manifest() {
 
 #[test]
 fn pruning_counts_only_complete_backups_and_removes_unfinished_ones() {
-    let (root, key) = (tempfile::tempdir().unwrap(), new_key());
+    let root = tempfile::tempdir().unwrap();
+    let key = new_key();
     let location = open(root.path());
     let name = |days: u64| name(days * 86_400_000);
     let running = write_parts(&location, &key, Name { time_ms: name(4).time_ms + 1, ..name(4) });
@@ -312,7 +323,8 @@ fn tables_and_part_names_have_one_encoding() {
     let table = |parts| Manifest { name: name(1), parts, messages: Vec::new() }.encode_table();
     assert_eq!(Manifest::parse_table(name(1), &table(parts.clone())).unwrap(), parts);
     assert_fails(Manifest::parse_table(name(1), &table(vec![parts[0]; 2])), "table of parts is invalid");
-    let (mut accepted, mut refused) = (0, 0);
+    let mut accepted = 0;
+    let mut refused = 0;
     fuzz::run(3, vec![table(parts.clone())], 3_000, |bytes| match Manifest::parse_table(name(1), bytes) {
         Ok(parsed) => {
             assert!(parsed.is_sorted_by(|a, b| a.name < b.name) && table(parsed) == bytes);
@@ -332,7 +344,8 @@ fn tables_and_part_names_have_one_encoding() {
 #[test]
 fn a_plan_uses_its_incarnation_at_once_and_is_a_restore_after_its_last_node() {
     let root = tempfile::tempdir().unwrap();
-    let (location, plan) = (open(root.path()), RestorePlan { incarnation: 16, backup: name(1), id: 0xab, nodes: 2 });
+    let location = open(root.path());
+    let plan = RestorePlan { incarnation: 16, backup: name(1), id: 0xab, nodes: 2 };
     for node in [None, Some(1), Some(1), Some(2)] {
         location.record_plan(plan, node).unwrap();
         let listing = location.list().unwrap();
@@ -352,7 +365,8 @@ fn invalid_locations_and_s3_settings_are_explained() {
         let variables = all.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         Location::open_or_create(text, &S3Settings { variables, use_instance_credentials: false })
     };
-    let (id, secret) = (("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "secret\n"));
+    let id = ("AWS_ACCESS_KEY_ID", "id");
+    let secret = ("AWS_SECRET_ACCESS_KEY", "secret\n");
     assert!(open("s3://bucket", &[id, secret]).is_ok() && open("s3://bucket/a/b/", &[id, secret]).is_ok());
     assert_fails(open("s3://bucket", &[]), "no S3 credentials");
     assert_fails(

@@ -16,14 +16,16 @@ const STATIC_KEY: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "a"), ("AWS_SECRET_
 
 /// Returns the server's URL, and each request with the status of its reply.
 fn serve(mut reply: impl FnMut(&str) -> Reply + Send + 'static) -> (String, Receiver<(String, u16)>) {
-    let (listener, (sender, requests)) = (TcpListener::bind("127.0.0.1:0").unwrap(), channel());
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (sender, requests) = channel();
     let url = format!("http://{}", listener.local_addr().unwrap());
     std::thread::spawn(move || {
         for mut stream in listener.incoming().map(Result::unwrap) {
             let request = read_request(&stream);
             let (status, body) = reply(&request);
             let checksum = header(&request, "x-amz-checksum-sha256: ").unwrap_or_default();
-            let (length, last) = (body.len(), body.len().saturating_sub(1));
+            let length = body.len();
+            let last = body.len().saturating_sub(1);
             let head = format!(
                 "HTTP/1.1 {status} -\r\netag: 1\r\nx-amz-checksum-sha256: {checksum}\r\nconnection: close\r\n\
                  last-modified: Wed, 01 Jan 2020 00:00:00 GMT\r\ncontent-range: bytes 0-{last}/{length}\r\n\
@@ -193,7 +195,8 @@ fn container_credentials_are_renewed_during_an_upload() {
         let rest = r#""SecretAccessKey": "b", "Token": "c", "Expiration": "2020-01-01T00:00:00Z""#;
         (200, format!(r#"{{"AccessKeyId": "key{issued}", {rest}}}"#).into())
     });
-    let ((url, requests), token) = (serve(|_| (200, UPLOADED.into())), tempfile::NamedTempFile::new().unwrap());
+    let (url, requests) = serve(|_| (200, UPLOADED.into()));
+    let token = tempfile::NamedTempFile::new().unwrap();
     upload(&open_in_container(&url, &credentials, &token)).unwrap();
     let has_first_key: Vec<_> = requests.try_iter().map(|(request, _)| request.contains("Credential=key1/")).collect();
     assert_eq!(has_first_key, [true, false, false]);
@@ -201,11 +204,13 @@ fn container_credentials_are_renewed_during_an_upload() {
 
 #[test]
 fn a_failing_credential_source_is_not_blamed_on_the_bucket() {
-    let ((url, _), token) = (serve(|_| refusal(403, "AccessDenied")), tempfile::NamedTempFile::new().unwrap());
+    let (url, _) = serve(|_| refusal(403, "AccessDenied"));
+    let token = tempfile::NamedTempFile::new().unwrap();
     let location = open_in_container(&url, &format!("{url}/credentials"), &token);
     assert_advice(&location.list().unwrap_err(), "associated with a role");
 
-    let (absent, sts) = (format!("{}.absent", token.path().display()), url.replace("http:", "https:"));
+    let absent = format!("{}.absent", token.path().display());
+    let sts = url.replace("http:", "https:");
     let role = ("AWS_ROLE_ARN", "role");
     let variables = [role, ("AWS_WEB_IDENTITY_TOKEN_FILE", absent.as_str()), ("AWS_ENDPOINT_URL_STS", sts.as_str())];
     assert_advice(&open(&url, &variables).list().unwrap_err(), "mount the workload identity's token");

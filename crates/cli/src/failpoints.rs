@@ -36,7 +36,8 @@ pub struct FailpointClients {
 impl FailpointClients {
     /// Creates a client for each `(name, gateway address)` in `nodes`. Each connects on first use.
     pub fn new<'a>(net: &Arc<dyn Net>, nodes: impl IntoIterator<Item = (&'a str, &'a str)>) -> anyhow::Result<Self> {
-        let (mut names, mut channels) = (Vec::new(), Vec::new());
+        let mut names = Vec::new();
+        let mut channels = Vec::new();
         for (name, gateway) in nodes {
             names.push(name.to_owned());
             channels.push(channel(net.clone(), gateway)?);

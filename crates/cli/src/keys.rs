@@ -164,7 +164,8 @@ impl KeyFile {
             }
             return Ok((pending, self.parse_secret("next_secret", text)?));
         }
-        let (key_type, secret) = (key_type.unwrap_or(self.key_type()?), env::real().random::<32>());
+        let key_type = key_type.unwrap_or(self.key_type()?);
+        let secret = env::real().random::<32>();
         (self.next_secret, self.next_key_type) = (Some(hex(&secret)), stored_name(key_type));
         self.save()?;
         Ok((key_type, secret))

@@ -46,7 +46,8 @@ impl NodeProcess {
     pub fn new(name: &str, region: &str, listen: Listen, dir: PathBuf, command: Command) -> Self {
         let command = serve_command(command, &dir);
         let Listen { gateway, node: peer, operations, web, .. } = listen;
-        let (name, region) = (name.to_owned(), region.to_owned());
+        let name = name.to_owned();
+        let region = region.to_owned();
         Self { name, region, gateway, peer, operations, web, dir, is_wrapped: false, command, child: None }
     }
 

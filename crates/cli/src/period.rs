@@ -24,7 +24,8 @@ impl PeriodArgs {
         let until = self.until.unwrap_or_else(now_ms);
         let since = self.since.unwrap_or(until.saturating_sub(default_ms));
         if since >= until {
-            let (since, until) = (timestamp(since), timestamp(until));
+            let since = timestamp(since);
+            let until = timestamp(until);
             return Err(Exit::usage(format!("--since {since} is not before the period's end, {until}; times are UTC")));
         }
         Ok(since..until)

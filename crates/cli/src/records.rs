@@ -124,7 +124,8 @@ pub fn suspension_json(suspension: &pb::Suspension) -> Value {
 }
 
 pub fn describe_suspension(suspension: &pb::Suspension) -> String {
-    let (session, region) = (hex(&suspension.session), printable(&suspension.region));
+    let session = hex(&suspension.session);
+    let region = printable(&suspension.region);
     let seconds = suspension.since_ms / 1000;
     format!("session {session} is suspended in {region} (for {seconds} s so far) but has not ended")
 }
@@ -149,7 +150,8 @@ pub fn describe_account_recovery(recovery: &pb::PendingRecovery) -> String {
     let device = describe_device(&recovery.device.clone().unwrap_or_default());
     let when = if recovery.ready_in_ms == 0 { "now".into() } else { format!("in {}", duration(recovery.ready_in_ms)) };
     let companions = if recovery.end_companions { "will be signed out" } else { "stay linked" };
-    let (id, code) = (hex(&recovery.id), check_code(recovery));
+    let id = hex(&recovery.id);
+    let code = check_code(recovery);
     format!(
         "account recovery {id}: {device} can replace the primary {when}; companions {companions}; check code {code}"
     )
@@ -168,7 +170,8 @@ pub fn describe_moves(reply: &GetAccountReply) -> String {
     }
     match moves.latest {
         Some(completed) => {
-            let (when, by) = (timestamp(completed.wall_ms), printable(&completed.operator));
+            let when = timestamp(completed.wall_ms);
+            let by = printable(&completed.operator);
             format!("moved from {} at {when} by operator {by}", completed.from_region)
         }
         None => "none".to_owned(),

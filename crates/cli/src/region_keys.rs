@@ -330,8 +330,8 @@ mod tests {
     #[test]
     fn file_is_read_however_it_was_saved() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, written) =
-            (dir.path().join("keys"), KekFile { bootstrap_until: 7, ..file(&[("eu", 1), ("us", 2)]) });
+        let path = dir.path().join("keys");
+        let written = KekFile { bootstrap_until: 7, ..file(&[("eu", 1), ("us", 2)]) };
         written.write(&path).unwrap();
         let indented = written.text().replace('\n', "\n  ").into_bytes();
         for bytes in crate::text_file::saved_forms(&written.text()).into_iter().chain([indented]) {
@@ -401,7 +401,8 @@ mod tests {
 
     #[test]
     fn extend_reopens_bootstrap_window() {
-        let (env, dir) = (env::real(), tempfile::tempdir().unwrap());
+        let env = env::real();
+        let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("keys");
         let old = KekFile { bootstrap_until: 1, ..file(&[("eu", 1), ("us", 2)]) };
         old.write(&path).unwrap();

@@ -50,7 +50,8 @@ impl Timeline {
         let reply = client.account(account, &listed.home_region).await?;
         let moved = reply.moves.and_then(|moves| moves.latest);
         let timeline = Self { audit_events: reply.past, moved, ..Self::read_changes(client, account, &listed).await? };
-        let ((version, expected), reported) = (timeline.end, digest_of(&listed.set_digest, "set_digest")?);
+        let (version, expected) = timeline.end;
+        let reported = digest_of(&listed.set_digest, "set_digest")?;
         if version == listed.set_version && expected != reported {
             return Err(ChainError::OtherDigest { version, expected, told: reported }.into());
         }
@@ -68,7 +69,8 @@ impl Timeline {
             return Self::read_after_deletion(client, account, listed, deleted).await;
         }
         let mut at = (from == 0).then(|| (0, set_digest::empty(account)));
-        let (mut is_complete, mut changes) = (from == 0, Vec::new());
+        let mut is_complete = from == 0;
+        let mut changes = Vec::new();
         let mut watch = client.watch_account(account, from, &listed.home_region);
         while at.is_none_or(|(version, _)| version < listed.set_version) {
             match watch.next().await? {
@@ -128,7 +130,8 @@ impl Timeline {
             let at = self.changes.partition_point(|change| change.version <= moved.set_version);
             steps.insert(at, (sort_key(0, moved.wall_ms), vec![Entry::Moved(moved)]));
         }
-        let (mut entries, mut audit_events) = (Vec::new(), self.audit_events.iter().peekable());
+        let mut entries = Vec::new();
+        let mut audit_events = self.audit_events.iter().peekable();
         for (at, step) in steps {
             while let Some(earlier) = audit_events.next_if(|change| sort_key(change.log_index, change.wall_ms) < at) {
                 entries.push(Entry::Audit(earlier));

@@ -131,7 +131,9 @@ impl Device {
         auth_epoch: u64,
         home: &str,
     ) -> Decoded<LinkedDevice> {
-        let (device, account, session) = (self.clone(), account.clone(), convert::session_id(session, "session")?);
+        let device = self.clone();
+        let account = account.clone();
+        let session = convert::session_id(session, "session")?;
         Ok(LinkedDevice { device, account, session, auth_epoch, home_region: home.to_owned() })
     }
 
@@ -198,7 +200,8 @@ impl LinkedDevice {
     }
 
     fn sign_with_topic(&self, topic: &Topic, method: &str, request: RequestId, arguments: &Digest) -> pb::DeviceProof {
-        let (account, nonce) = (self.account.clone(), self.device.nonces.get(topic));
+        let account = self.account.clone();
+        let nonce = self.device.nonces.get(topic);
         let proof = unsigned(Some(account), Some(self.session), request, self.auth_epoch, nonce);
         self.device.sign(method, proof, arguments)
     }
@@ -335,8 +338,10 @@ mod tests {
 
     #[test]
     fn only_valid_qr_payloads_parse() {
-        let (reference, key) = (vec![7; REF_LEN], [9; 32]);
-        let (r, k) = (URL_SAFE_NO_PAD.encode(&reference), URL_SAFE_NO_PAD.encode(key));
+        let reference = vec![7; REF_LEN];
+        let key = [9; 32];
+        let r = URL_SAFE_NO_PAD.encode(&reference);
+        let k = URL_SAFE_NO_PAD.encode(key);
         let qr = Qr::parse(&format!("kindred://link/1?r={r}&k={k}&g=north\n")).unwrap();
         assert_eq!(qr, Qr { reference, device_key: PublicKey::ed25519(key), region: "north".into() });
         assert_eq!(qr.ticket(), Some(TicketId([7; 16])));

@@ -309,7 +309,8 @@ impl Client {
     ) -> Result<Response<Rep>, Error> {
         let started = tokio::time::Instant::now();
         let time_left = || self.call_timeout.map_or(Duration::MAX, |limit| limit.saturating_sub(started.elapsed()));
-        let (mut attempts, mut transport_error) = (0, None::<Status>);
+        let mut attempts = 0;
+        let mut transport_error = None::<Status>;
         loop {
             let (node, channel) = self.channel();
             let sent = resend_if_unsent(|| attempt(node, channel.clone()));
@@ -409,7 +410,8 @@ mod tests {
         let no_effect = Status::from(Failure::new(Reason::ShardUnavailable));
         for (first, expected) in [(Status::unavailable("refused"), "refused"), (no_effect, "the attempt timed out")] {
             let client = Client::connect(Arc::new(kindred_wire::net::Tcp), &["a:1".into(), "b:1".into()]).unwrap();
-            let (client, first) = (client.with_call_timeout(Duration::from_secs(2)), &first);
+            let client = client.with_call_timeout(Duration::from_secs(2));
+            let first = &first;
             let attempt = |node, _| async move {
                 if node == 0 { RpcResult::<()>::Err(first.clone()) } else { std::future::pending().await }
             };

@@ -50,7 +50,8 @@ impl TokenRefresher {
     /// interval, so that devices do not renew together. Must be called inside a Tokio runtime.
     pub fn start(client: &Client, env: &Env, linked: LinkedDevice, audience: Audience) -> Self {
         let (sender, state) = watch::channel(TokenState::default());
-        let (renew_now, mut task) = (Arc::new(Notify::new()), JoinSet::new());
+        let renew_now = Arc::new(Notify::new());
+        let mut task = JoinSet::new();
         task.spawn(refresh_loop(client.clone(), env.clone(), linked, audience, sender, renew_now.clone()));
         Self { state, renew_now, _task: Arc::new(task) }
     }

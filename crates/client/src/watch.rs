@@ -48,7 +48,10 @@ impl Client {
     pub fn watch_ticket(&self, ticket: &TicketId, access: Access) -> TicketWatch {
         let request = pairing::WatchTicketRequest { ticket: raw(ticket.as_bytes()), access: Some(access) };
         let client = self.clone();
-        let (device, stream, last, version) = (None, None, None, None);
+        let device = None;
+        let stream = None;
+        let last = None;
+        let version = None;
         TicketWatch { client, request, device, stale: 0, stream, node: 0, last, version, failures: 0 }
     }
 
@@ -62,7 +65,8 @@ impl Client {
 
     /// Watches `account` for changes after `from_set_version`.
     pub fn watch_account(&self, account: &AccountId, from_set_version: u64, home_region: &str) -> AccountWatch {
-        let (account, home_region) = (raw(account.as_bytes()), home_region.to_owned());
+        let account = raw(account.as_bytes());
+        let home_region = home_region.to_owned();
         let request = session::WatchAccountRequest { account, from_set_version, home_region, from_record_version: 0 };
         AccountWatch { client: self.clone(), request, stream: None, node: 0, failures: 0, requested: None }
     }
@@ -97,7 +101,8 @@ impl TicketWatch {
             let step = match &mut self.stream {
                 Some(stream) => stream.message().await,
                 None => {
-                    let (client, signer) = (&self.client, self.signer());
+                    let client = &self.client;
+                    let signer = self.signer();
                     client.prepare_nonce(signer.as_slice()).await;
                     let (node, channel) = self.client.channel();
                     self.node = node;
@@ -248,7 +253,9 @@ mod tests {
         let net = std::sync::Arc::new(kindred_wire::net::Tcp);
         let client = Client::connect(net, &["127.0.0.1:1".to_owned()]).unwrap().with_retry_policy(retry_policy);
         let device = Device::new(&[1; 32], ClusterId([2; 16]));
-        let (request, ticket, session) = (RequestId([3; 16]), TicketId([4; 16]), SessionId([5; 16]));
+        let request = RequestId([3; 16]);
+        let ticket = TicketId([4; 16]);
+        let session = SessionId([5; 16]);
         let account = AccountId::new(b"ann").unwrap();
         let mut linked = LinkedDevice {
             device: device.clone(),

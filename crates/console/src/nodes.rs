@@ -54,10 +54,13 @@ impl Nodes {
     where
         F: Future<Output = Result<T, Error>>,
     {
-        let (first, count) = (self.preferred.load(Ordering::Relaxed), self.clients.len());
+        let first = self.preferred.load(Ordering::Relaxed);
+        let count = self.clients.len();
         let deadline = Instant::now() + READ_TIMEOUT;
-        let (mut calls, mut started) = (FuturesUnordered::new(), 0);
-        let (mut failure, mut fallback): (Option<Error>, _) = (None, None);
+        let mut calls = FuturesUnordered::new();
+        let mut started = 0;
+        let mut failure: Option<Error> = None;
+        let mut fallback = None;
         while started < count || !calls.is_empty() {
             if started < count {
                 let node = (first + started) % count;
@@ -157,7 +160,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_read_passes_over_dead_and_hanging_nodes() {
         use Behavior::{Answers, Down, Fails, Hangs};
-        let (unavailable, unknown) = (Reason::ShardUnavailable, Reason::AccountNotFound);
+        let unavailable = Reason::ShardUnavailable;
+        let unknown = Reason::AccountNotFound;
         assert_eq!(read(&[Answers, Down]).await, (Ok(()), 1));
         assert_eq!(read(&[Hangs, Down, Fails(unavailable), Answers]).await, (Ok(()), 4));
         assert_eq!(read(&[Hangs, Fails(unknown), Answers]).await, (Err(Some(unknown)), 2));
@@ -169,7 +173,8 @@ mod tests {
     async fn a_cut_off_node_answers_only_if_no_other_does() {
         let net: Arc<dyn Net> = Arc::new(Tcp);
         for (replies, expected) in [(["cut off", "connected"], "connected"), (["cut off", "cut off"], "cut off")] {
-            let (nodes, calls) = (Nodes::connect(&net, &vec!["127.0.0.1:1".to_owned(); 2]).unwrap(), Cell::new(0));
+            let nodes = Nodes::connect(&net, &vec!["127.0.0.1:1".to_owned(); 2]).unwrap();
+            let calls = Cell::new(0);
             let call = |_| std::future::ready(Ok(replies[calls.replace(calls.get() + 1)]));
             assert_eq!(nodes.read_best(call, |reply| *reply == "cut off").await.unwrap(), expected);
         }

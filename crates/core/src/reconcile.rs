@@ -123,7 +123,8 @@ fn by_list(
         let changes = if is_of_deleted { Vec::new() } else { changes(view, account, version)? };
         // Without the changes the old set cannot be rebuilt, so it suffices that every listed session once existed.
         if changes.is_empty() || set_before(account, &changes) == in_order {
-            let (mut ended, mut stubs) = (Vec::new(), Vec::new());
+            let mut ended = Vec::new();
+            let mut stubs = Vec::new();
             for known in unexpected {
                 match known.state {
                     StoredState::Ended(tombstone) => ended.push(*tombstone),

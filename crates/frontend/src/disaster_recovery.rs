@@ -154,7 +154,8 @@ impl Repairs {
         method: &str,
         arguments: &Digest,
     ) -> Result<bool, Failure> {
-        let (account, session) = (signed.account()?, signed.session()?);
+        let account = signed.account()?;
+        let session = signed.session()?;
         let Ok(claims) = self.signer.verify_token(token).await? else { return Ok(false) };
         // No disaster recovery happened since the token was issued. Stop here, so that retries with an old token or key
         // write no log entries.

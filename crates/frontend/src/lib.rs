@@ -211,7 +211,8 @@ pub fn frontend(
     let history = shared.monitor.history.clone();
     let tasks = join3(RolloutController::new(shared).run(), Detector::new(shared).run(), history.clone().run());
     let webhooks = Arc::new(WebhookSender::new(shared));
-    let (services, low_priority) = (services.public(limits.call_timeout), shared.admission.low_priority.clone());
+    let services = services.public(limits.call_timeout);
+    let low_priority = shared.admission.low_priority.clone();
     Frontend { services, tasks: tasks.map(drop).boxed(), history, webhooks, low_priority }
 }
 

@@ -84,7 +84,8 @@ mod tests {
 
     #[test]
     fn a_reply_serves_its_slots_in_its_region_until_it_expires() {
-        let (cache, reply) = (NonceCache::default(), reply_for(10, 5));
+        let cache = NonceCache::default();
+        let reply = reply_for(10, 5);
         cache.put(&at("eu", 12), &reply, 100);
         let hits = [9, 10, 14, 15].map(|slot| cache.get(&at("eu", slot), 100).is_some());
         assert_eq!(hits, [false, true, true, false]);
@@ -94,7 +95,8 @@ mod tests {
 
     #[test]
     fn only_reusable_replies_are_kept_and_only_so_many() {
-        let (cache, reply) = (NonceCache::default(), reply_for(0, 1));
+        let cache = NonceCache::default();
+        let reply = reply_for(0, 1);
         (0..2 * ENTRIES_MAX).for_each(|_| cache.put(&at("eu", 0), &reply, 0));
         assert_eq!(cache.0.lock().len(), ENTRIES_MAX);
         cache.put(&at("eu", 0), &GetNonceReply { slot_count: 0, ..reply }, REUSE_MS);

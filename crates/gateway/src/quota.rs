@@ -68,7 +68,8 @@ impl Quotas {
     pub(crate) fn new(limits: &Limits, env: &Env) -> Self {
         let clock = env.clock.clone();
         let clock = Clock::new(move || clock.monotonic_ms());
-        let (total, per_address) = (limits.requests_max, limits.requests_per_address_max);
+        let total = limits.requests_max;
+        let per_address = limits.requests_per_address_max;
         let lane = |(total, factor): (usize, u32)| CallQuota {
             in_progress: Concurrency::new(metrics::REQUESTS, total, per_address, 0),
             rate: AddressRate::new(limits.requests_per_minute.saturating_mul(factor), &clock),
@@ -76,7 +77,9 @@ impl Quotas {
         let per_session = per_address.div_ceil(SESSION_STREAMS_DIVISOR);
         let connections_per_address = limits.connections_per_address_max;
         let streams_per_address = per_address * ADDRESS_STREAMS_FACTOR;
-        let (half, calls, watches) = ((total.div_ceil(2), 1), (total, 1), (total, WATCH_RATE_FACTOR));
+        let half = (total.div_ceil(2), 1);
+        let calls = (total, 1);
+        let watches = (total, WATCH_RATE_FACTOR);
         Self {
             connections: Concurrency::new(metrics::CONNECTIONS, limits.connections_max, connections_per_address, 0),
             streams: Concurrency::new(metrics::REQUESTS, limits.streams_max, streams_per_address, per_session),
@@ -225,7 +228,8 @@ mod tests {
 
     #[test]
     fn the_polls_of_an_office_use_up_no_other_rate() {
-        let (quotas, office) = (Quotas::new(&Limits::DEFAULT, &kindred_client::env::real()), ip("192.0.2.1"));
+        let quotas = Quotas::new(&Limits::DEFAULT, &kindred_client::env::real());
+        let office = ip("192.0.2.1");
         // A minute's polls of 5,000 devices.
         assert!((0..45_000).all(|_| quotas.calls(Lane::AccountWatch).rate.take(office).is_ok()));
         assert!(

@@ -26,7 +26,8 @@ pub fn quantile_ms(buckets: &[u64], q: f64) -> Option<u64> {
     let mut rank = q.clamp(0.0, 1.0) * total;
     let mut estimate = None;
     for (index, count) in buckets.iter().enumerate().filter(|(_, count)| **count > 0) {
-        let (count, upper) = (*count as f64, 1_u64 << index.min(62));
+        let count = *count as f64;
+        let upper = 1_u64 << index.min(62);
         let lower = upper / 2;
         estimate = Some(lower + ((upper - lower) as f64 * (rank / count).min(1.0)).ceil() as u64);
         if rank <= count {

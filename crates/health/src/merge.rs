@@ -19,7 +19,8 @@ pub(crate) type Segments = BTreeMap<SegmentKey, Segment>;
 
 /// Adds up the counts of several nodes' snapshots of one window. Other fields are left empty.
 pub fn merge(parts: impl IntoIterator<Item = Snapshot>) -> Snapshot {
-    let (mut merged, mut segments) = (Snapshot::default(), Segments::new());
+    let mut merged = Snapshot::default();
+    let mut segments = Segments::new();
     let mut series: BTreeMap<u32, Interval> = BTreeMap::new();
     for part in parts {
         add_segments(&mut segments, part.finest_segments());
@@ -39,7 +40,8 @@ pub fn merge(parts: impl IntoIterator<Item = Snapshot>) -> Snapshot {
 
 /// Adds up several nodes' baselines.
 pub fn merge_baselines(parts: impl IntoIterator<Item = Baseline>) -> Baseline {
-    let (mut merged, mut segments) = (Baseline::default(), Segments::new());
+    let mut merged = Baseline::default();
+    let mut segments = Segments::new();
     for part in parts {
         merged.seconds = merged.seconds.max(part.seconds);
         add_segments(&mut segments, &part.segments);
@@ -150,7 +152,8 @@ pub(crate) fn add_session_count_within(counts: &mut Vec<SessionCount>, other: &S
             counts.insert(at, other.clone());
         }
         Err(_) => {
-            let (platform, app_version) = (common_platform(&other.platform).to_owned(), OTHER.to_owned());
+            let platform = common_platform(&other.platform).to_owned();
+            let app_version = OTHER.to_owned();
             add_session_count_within(counts, &SessionCount { platform, app_version, ..other.clone() }, named_max);
         }
     }

@@ -128,7 +128,8 @@ pub fn failure_score(failed: u64, attempts: u64) -> f64 {
     if failed == 0 {
         return 0.0;
     }
-    let (failed, attempts) = (failed as f64, attempts as f64 + PRIOR_SUCCESSES);
+    let failed = failed as f64;
+    let attempts = attempts as f64 + PRIOR_SUCCESSES;
     let margin = Z * (failed * (attempts - failed) / attempts + Z * Z / 4.0).sqrt();
     (failed + Z * Z / 2.0 - margin) / (attempts + Z * Z)
 }

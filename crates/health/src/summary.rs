@@ -52,7 +52,8 @@ pub fn summarize_recent(windows: &[&Analysis], anomalies: &[Anomaly], regions: u
         window.snapshot.window_seconds >= WINDOW_SECONDS_DEFAULT || tally(window).shown().1 >= ENOUGH_ATTEMPTS
     };
     let window = windows.iter().find(is_enough).or(windows.last()).copied().unwrap_or(&empty);
-    let (counted, (failed, attempts)) = (tally(window), tally(window).shown());
+    let counted = tally(window);
+    let (failed, attempts) = tally(window).shown();
     let rate = failed as f64 / attempts.max(1) as f64;
     let is_sampled = attempts >= ATTEMPTS_MIN && failed >= FAILURES_MIN;
     let is_outage = is_sampled && rate >= OUTAGE_RATE;
@@ -64,7 +65,8 @@ pub fn summarize_recent(windows: &[&Analysis], anomalies: &[Anomaly], regions: u
     let anomalies: Vec<_> = anomalies.iter().filter(|it| it.outcome != Outcome::RenewalStopped).collect();
     let is_failing =
         is_outage || (is_sampled && is_high) || anomalies.iter().any(|it| it.outcome == Outcome::LinkFailed);
-    let (unavailable, mut sentences) = (&snapshot.unavailable_regions, Vec::new());
+    let unavailable = &snapshot.unavailable_regions;
+    let mut sentences = Vec::new();
     let is_impaired = is_failing || !anomalies.is_empty() || !unavailable.is_empty();
     let condition = if is_outage || unavailable.len() >= regions.max(1) {
         Condition::Outage
@@ -76,7 +78,8 @@ pub fn summarize_recent(windows: &[&Analysis], anomalies: &[Anomaly], regions: u
         Condition::Operational
     };
     if is_failing {
-        let (share, percent) = (if is_outage { "Most" } else { "Some" }, (100.0 * rate).round().max(1.0));
+        let share = if is_outage { "Most" } else { "Some" };
+        let percent = (100.0 * rate).round().max(1.0);
         sentences.push(format!("{share} attempts to link a device are failing (about {percent}%)."));
     } else if !is_impaired && attempts < ATTEMPTS_MIN {
         sentences.push("There have been too few recent attempts to tell how well linking a device works.".into());
@@ -97,7 +100,8 @@ pub fn summarize_recent(windows: &[&Analysis], anomalies: &[Anomaly], regions: u
         sentences.push("Devices that are already linked stay signed in; do not sign out of them.".into());
     }
     if !snapshot.nodes_missing.is_empty() {
-        let (missing, reporting) = (snapshot.nodes_missing.len(), snapshot.nodes_reporting.len());
+        let missing = snapshot.nodes_missing.len();
+        let reporting = snapshot.nodes_reporting.len();
         sentences.push(format!("{missing} of {} servers did not report, so this is incomplete.", missing + reporting));
     }
     Summary { condition, message: sentences.join(" ") }

@@ -209,7 +209,8 @@ impl Report<'_> {
         }
         println!("{rows}\n\n{}", self.assessment());
         for source in self.plan.shards.iter().filter(|source| source.is_unassigned && !source.is_lossless) {
-            let (shard, node) = (source.shard, &self.found[source.from].node);
+            let shard = source.shard;
+            let node = &self.found[source.from].node;
             println!("Shard {shard} had moved, or was moving, away from {node}. Check the time of that replica.");
         }
         for found in self.found {

@@ -28,7 +28,9 @@ pub struct HealthFiles {
 impl HealthFiles {
     /// Reads the history of this data directory. A file that is not a record is skipped, and later deleted.
     pub fn load(data_dir: &Path) -> (Self, History) {
-        let (directory, mut names, mut history) = (data_dir.join(DIRECTORY), BTreeSet::new(), History::default());
+        let directory = data_dir.join(DIRECTORY);
+        let mut names = BTreeSet::new();
+        let mut history = History::default();
         for entry in fs::read_dir(&directory).into_iter().flatten().flatten() {
             let is_small = entry.metadata().is_ok_and(|file| file.is_file() && file.len() <= RECORD_BYTES_MAX as u64);
             if !is_small || !fs::read(entry.path()).is_ok_and(|bytes| history.insert(&bytes)) {
@@ -43,7 +45,8 @@ impl HealthFiles {
     pub async fn save_changes(files: Arc<Mutex<Self>>, history: Arc<HealthHistory>) {
         loop {
             tokio::time::sleep(SAVE_INTERVAL).await;
-            let (files, history) = (files.clone(), history.clone());
+            let files = files.clone();
+            let history = history.clone();
             let _ = tokio::task::spawn_blocking(move || files.lock().save(&history)).await;
         }
     }
@@ -63,7 +66,8 @@ impl HealthFiles {
         for (id, record) in history.records() {
             let name = file_name(id);
             if self.revision.is_none_or(|saved| record.revision > saved) {
-                let (file, temporary) = (self.directory.join(&name), self.directory.join("new"));
+                let file = self.directory.join(&name);
+                let temporary = self.directory.join("new");
                 if fs::read(&file).ok().as_deref() != Some(&*record.bytes) {
                     fs::create_dir_all(&self.directory)?;
                     fs::write(&temporary, &record.bytes)?;

@@ -64,7 +64,8 @@ async fn read_zone(server: &str, service_account: &Path, machine: &str) -> anyho
         let path = service_account.join(name);
         std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))
     };
-    let (token, trust) = (read("token")?, read("ca.crt")?);
+    let token = read("token")?;
+    let trust = read("ca.crt")?;
     // Fails only if a provider is installed already.
     let _ = rustls::crypto::ring::default_provider().install_default();
     // A redirect or a proxy would receive the token.

@@ -171,7 +171,8 @@ impl Setup {
         config.check_data_dir()?;
         let mut limits = config.limits.for_node();
         let mut warnings = config.preflight(&keks, &kindred_client::env::real())?;
-        let (mut backend, webhooks) = (backend::options(&config)?, backend::webhooks(&config)?);
+        let mut backend = backend::options(&config)?;
+        let webhooks = backend::webhooks(&config)?;
         warnings.extend(fit_open_files(&config, &mut limits, backend.as_mut())?);
         Ok(Self { config, keks, transport, limits, backend, webhooks, warnings })
     }
@@ -269,13 +270,15 @@ async fn serve(
         None => None,
     };
     let Setup { config, keks, transport, .. } = &*setup;
-    let (env, cache) = (kindred_client::env::real(), peer_cache::load(&config.node.data_dir));
+    let env = kindred_client::env::real();
+    let cache = peer_cache::load(&config.node.data_dir);
     let reload_ms = config.tls.as_ref().map_or(5_000, |tls| tls.reload_interval_ms);
     transport.watch_certificates(Duration::from_millis(reload_ms), reload, &tasks);
     let (health_files, stored_health) = HealthFiles::load(&config.node.data_dir);
     let options = Options { operations, probation, ..node_options(setup, engine, &tasks, &cache)? };
     let node = Node::start(options).await.map_err(|error| start_error(error, config))?;
-    let (health_files, health) = (Arc::new(parking_lot::Mutex::new(health_files)), node.health_history().clone());
+    let health_files = Arc::new(parking_lot::Mutex::new(health_files));
+    let health = node.health_history().clone();
     health.restore(&stored_health);
     drop(stored_health);
     tracing::info!(
@@ -314,7 +317,8 @@ fn node_options(
     tasks: &CriticalTasks,
     cache: &kindred_node::PeerCache,
 ) -> anyhow::Result<Options> {
-    let (Setup { config, keks, transport, .. }, env) = (setup, kindred_client::env::real());
+    let Setup { config, keks, transport, .. } = setup;
+    let env = kindred_client::env::real();
     let guard = LogWriterGuard;
     Ok(Options {
         engine: engine.clone(),

@@ -53,7 +53,8 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     let renewed = client.renew_token(&member, audience, || env.clock.wall_ms(), request).await;
     let reply = renewed.rpc_context("renew the token")?;
     let token = reply.token.unwrap_or_default();
-    let (method, nonce) = (args.dpop_method.as_str().to_ascii_uppercase(), args.dpop_nonce.as_deref().map(str::trim));
+    let method = args.dpop_method.as_str().to_ascii_uppercase();
+    let nonce = args.dpop_nonce.as_deref().map(str::trim);
     let proof = args.dpop_url.map(|url| member.device.sign_dpop(&env, &method, &url, &token.jwt, nonce));
     if args.output == Output::Json {
         let part = |index: usize| {

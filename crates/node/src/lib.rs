@@ -278,11 +278,15 @@ impl Node {
             vault: vault.clone(),
         })
         .await?;
-        let (issuer, status_lists) = (options.tokens.issuer, options.tokens.status_lists);
+        let issuer = options.tokens.issuer;
+        let status_lists = options.tokens.status_lists;
         let signer = TokenSigner::new(replicas.clone(), options.env.clone(), vault, issuer, status_lists);
 
-        let (shutting_down, stop) = (CancellationToken::new(), CancellationToken::new());
-        let (env, limits, plaintext) = (options.env, options.limits, options.plaintext);
+        let shutting_down = CancellationToken::new();
+        let stop = CancellationToken::new();
+        let env = options.env;
+        let limits = options.limits;
+        let plaintext = options.plaintext;
         let health = health_reporter();
         let bounds = ServiceLimits {
             request_bytes_max: limits.request_bytes_max,
@@ -304,7 +308,8 @@ impl Node {
             connection_age: limits.node_connection_age,
             ..GrpcServer::new("node", &peers, plaintext.map(|_| Role::Node), limits, &env)
         };
-        let (open, critical) = (stop.child_token(), options.critical);
+        let open = stop.child_token();
+        let critical = options.critical;
         let servers = vec![
             critical.spawn("node listener", Arc::new(nodes).run(node_listener, stop.clone())),
             critical.spawn("gateway listener", Arc::new(gateways).run(gateway_listener, open.clone())),

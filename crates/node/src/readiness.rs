@@ -71,7 +71,9 @@ impl Readiness {
     /// Reports each change to the gRPC health service and the log, until shutdown begins. Sets `connection_age` while
     /// clients would be better off on another node.
     pub(crate) async fn report(self, reporter: HealthReporter, connection_age: watch::Sender<Option<Duration>>) {
-        let (mut log, mut last_ready, mut last_available) = (ReadinessLog::default(), None, None);
+        let mut log = ReadinessLog::default();
+        let mut last_ready = None;
+        let mut last_available = None;
         let status = |is_serving| if is_serving { ServingStatus::Serving } else { ServingStatus::NotServing };
         while !self.shutting_down.is_cancelled() {
             let reasons = self.unready_reasons();
@@ -161,7 +163,8 @@ mod tests {
 
     #[test]
     fn every_transition_is_logged_but_changing_details_are_not() {
-        let (mut log, start) = (ReadinessLog::default(), Instant::now());
+        let mut log = ReadinessLog::default();
+        let start = Instant::now();
         for (at_s, cause, expected) in [
             (0, "no contact for 9 ms", true),
             (5, "no contact for 5009 ms", false),

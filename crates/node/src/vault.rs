@@ -26,7 +26,8 @@ impl Kek {
     /// Encrypts `secret` and returns nonce (12 bytes) ‖ ciphertext (32) ‖ tag (16).
     fn seal(&self, context: Canonical, secret: &[u8; 32], env: &Env) -> Vec<u8> {
         let nonce: [u8; NONCE_LEN] = env.random();
-        let (mut sealed, aad) = (secret.to_vec(), Aad::from(context.finish()));
+        let mut sealed = secret.to_vec();
+        let aad = Aad::from(context.finish());
         let done = self.0.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), aad, &mut sealed);
         let Ok(()) = done else { unreachable!("AES-GCM cannot fail on 32 bytes") };
         [nonce.as_slice(), &sealed].concat()
@@ -128,8 +129,8 @@ mod tests {
     fn key_is_bound_to_region_purpose_and_id() {
         let vault = self::vault(&[("eu", 9), ("us", 9)]);
         for (purpose, another) in [(Purpose::Token, Purpose::Ticket), (Purpose::Ticket, Purpose::Token)] {
-            let ((id, sealed), (other, _)) =
-                (vault.generate(purpose, "eu").unwrap(), vault.generate(purpose, "eu").unwrap());
+            let (id, sealed) = vault.generate(purpose, "eu").unwrap();
+            let (other, _) = vault.generate(purpose, "eu").unwrap();
             assert_eq!(vault.decrypt(purpose, "eu", &id, &sealed).map(|secret| secret.id(purpose)), Some(id));
             assert!(
                 vault.decrypt(purpose, "us", &id, &sealed).is_none(),
@@ -146,7 +147,8 @@ mod tests {
 
     #[test]
     fn region_keys_need_the_region_kek() {
-        let (all, eu) = (vault(&[("eu", 9), ("us", 8)]), vault(&[("eu", 9)]));
+        let all = vault(&[("eu", 9), ("us", 8)]);
+        let eu = vault(&[("eu", 9)]);
         assert!(eu.has_region("eu") && !eu.has_region("us") && eu.generate(Purpose::Token, "us").is_none());
         let (id, sealed) = all.generate(Purpose::Token, "us").unwrap();
         assert!(all.decrypt(Purpose::Token, "us", &id, &sealed).is_some());
@@ -155,12 +157,14 @@ mod tests {
 
     #[test]
     fn first_kek_encrypts_and_all_decrypt() {
-        let (before, between, after) = (vault(&[("eu", 7)]), vault(&[("eu", 8), ("eu", 7)]), vault(&[("eu", 8)]));
+        let before = vault(&[("eu", 7)]);
+        let between = vault(&[("eu", 8), ("eu", 7)]);
+        let after = vault(&[("eu", 8)]);
         let opens = |vault: &KekVault, (id, sealed): &(RegionKeyId, Vec<u8>)| {
             vault.decrypt(Purpose::Ticket, "eu", id, sealed).is_some()
         };
-        let (old, new) =
-            (before.generate(Purpose::Ticket, "eu").unwrap(), between.generate(Purpose::Ticket, "eu").unwrap());
+        let old = before.generate(Purpose::Ticket, "eu").unwrap();
+        let new = between.generate(Purpose::Ticket, "eu").unwrap();
         assert_eq!([&before, &between, &after].map(|vault| opens(vault, &old)), [true, true, false]);
         assert_eq!([&before, &between, &after].map(|vault| opens(vault, &new)), [false, true, true]);
     }

@@ -37,7 +37,9 @@ fn encodings_match_golden_file() {
     check_golden("committed", &log_id(3, 41));
     let stored = StoredMembership::new(Some(log_id(1, 1)), membership.clone());
     check_golden("applied", &AppliedMeta { generation: 2, applied: Some(log_id(3, 41)), membership: stored });
-    let (node_id, name, incarnations) = (7, || "eu-0".to_owned(), Incarnations::default());
+    let node_id = 7;
+    let name = || "eu-0".to_owned();
+    let incarnations = Incarnations::default();
     let cluster_identity = ClusterIdentity { cluster, bootstrapping: false };
     check_golden(
         "node",

@@ -36,7 +36,8 @@ pub(crate) struct Reclaimer {
 
 impl Reclaimer {
     pub(crate) fn start(db: Arc<DB>) -> Result<Self, Error> {
-        let (backlog, (stop, stopped)) = (Arc::<Backlog>::default(), mpsc::channel());
+        let backlog = Arc::<Backlog>::default();
+        let (stop, stopped) = mpsc::channel();
         let shared = backlog.clone();
         let run = move || {
             let mut before = 0;

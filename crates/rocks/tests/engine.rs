@@ -178,7 +178,8 @@ fn deleted_wal_fails_open() {
 #[test]
 fn full_disk_leaves_no_gap() {
     let Some(disk) = std::env::var_os("SMALL_DISK").map(PathBuf::from) else {
-        let (disk, mut command) = (TempDir::new().unwrap(), std::process::Command::new("unshare"));
+        let disk = TempDir::new().unwrap();
+        let mut command = std::process::Command::new("unshare");
         let script = r#"mount -t tmpfs -o size=200m tmpfs "$SMALL_DISK" && exec "$0" --exact full_disk_leaves_no_gap"#;
         command.args(["-rm", "sh", "-c", script]).arg(std::env::current_exe().unwrap());
         let output = command.env("SMALL_DISK", disk.path()).output().unwrap();

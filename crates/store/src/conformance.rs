@@ -188,7 +188,8 @@ fn concurrent_snapshots_see_atomic_batches<E: Engine>(engine: &Arc<E>) {
         scope.spawn(|| {
             for _ in 0..20 {
                 let snapshot = ok("snapshot", engine.snapshot());
-                let (state, meta) = (get(&*snapshot, State, b"x"), get(&*snapshot, Meta, b"x"));
+                let state = get(&*snapshot, State, b"x");
+                let meta = get(&*snapshot, Meta, b"x");
                 assert_eq!(state, meta, "a snapshot must not see a partial batch");
             }
         });

@@ -151,7 +151,10 @@ struct Worker {
 impl Worker {
     /// Commits `first` and everything else queued in one synced write.
     fn commit_group(&mut self, first: Item, queue: &mut UnboundedReceiver<Item>) {
-        let (mut batch, mut bytes, mut waiting, mut first) = (Batch::new(), 0, Vec::new(), Some(first));
+        let mut batch = Batch::new();
+        let mut bytes = 0;
+        let mut waiting = Vec::new();
+        let mut first = Some(first);
         while waiting.len() < GROUP_BATCHES_MAX && bytes < GROUP_BYTES_MAX {
             let Some(mut item) = first.take().or_else(|| queue.try_recv().ok()) else { break };
             if item.chain.as_ref().is_some_and(|is_broken| is_broken.load(Ordering::Relaxed)) {

@@ -14,7 +14,9 @@ pub(crate) fn read_suspended_as_ended(mut result: QueryResult) -> QueryResult {
         && let SessionStatus::Suspended { session, .. } = status
         && mutants::is("suspended-read-as-ended")
     {
-        let (seq, status_index, reason) = (session.seq, session.status_index, EndReason::AdminRevoked);
+        let seq = session.seq;
+        let status_index = session.status_index;
+        let reason = EndReason::AdminRevoked;
         *status = SessionStatus::Stub(Stub { session: session.id, seq, reason, log_index: 1, status_index });
     }
     result

@@ -38,7 +38,8 @@ where
         let current = (kindred_wire::trace::is_enabled() && !std::thread::panicking()).then(Context::current);
         let ids = current.map(|context| context.span().span_context().clone());
         let Some(ids) = ids.filter(|ids| ids.is_valid()) else { return self.inner.format_event(ctx, writer, event) };
-        let (trace_id, span_id) = (ids.trace_id(), ids.span_id());
+        let trace_id = ids.trace_id();
+        let span_id = ids.span_id();
         let mut line = String::new();
         self.inner.format_event(ctx, Writer::new(&mut line), event)?;
         let line = line.trim_end_matches('\n');

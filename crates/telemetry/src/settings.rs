@@ -140,7 +140,8 @@ struct Variable {
 impl Variable {
     /// Errors do not quote the value, which may hold a password.
     fn url(&self, protocol: Protocol, is_insecure: bool) -> anyhow::Result<String> {
-        let (name, text) = (&self.name, self.value.trim());
+        let name = &self.name;
+        let text = self.value.trim();
         let text = match protocol {
             Protocol::Grpc if !text.contains("://") => format!("http{}://{text}", if is_insecure { "" } else { "s" }),
             _ => text.to_owned(),

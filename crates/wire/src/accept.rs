@@ -53,7 +53,8 @@ pub async fn accept_until<L: Accept>(
     stop: impl Future<Output = ()>,
     mut serve: impl FnMut(&L, L::Connection, &mut JoinSet<()>),
 ) -> JoinSet<()> {
-    let (mut stop, mut tasks) = (pin!(stop), JoinSet::new());
+    let mut stop = pin!(stop);
+    let mut tasks = JoinSet::new();
     loop {
         let accepted = tokio::select! {
             biased;

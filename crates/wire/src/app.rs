@@ -60,7 +60,8 @@ mod tests {
         for (platform, version) in texts.iter().flat_map(|a| texts.iter().map(move |b| (a.clone(), b.clone()))) {
             let fits = |app: &App| app.platform.len().max(app.version.len()) <= LABEL_BYTES_MAX;
             assert!(App::parse(&format!("{platform}{version}")).is_none_or(|app| fits(&app)));
-            let (app, mut metadata) = (App { platform, version }, tonic::metadata::MetadataMap::new());
+            let app = App { platform, version };
+            let mut metadata = tonic::metadata::MetadataMap::new();
             app.add_to(&mut metadata);
             assert_eq!(App::of_request(&metadata), fits(&app).then_some(app));
         }

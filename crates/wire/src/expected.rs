@@ -29,7 +29,8 @@ pub fn for_field(field: &str) -> Option<String> {
 
 /// Formats a list of valid values: `one of: eu, us`.
 pub fn one_of(values: impl IntoIterator<Item = impl Display>) -> String {
-    let (mut values, mut list) = (values.into_iter(), String::new());
+    let mut values = values.into_iter();
+    let mut list = String::new();
     while list.len() < LIST_BYTES_MAX
         && let Some(value) = values.next()
     {

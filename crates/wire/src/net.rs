@@ -245,7 +245,8 @@ pub fn channel(net: Arc<dyn Net>, address: &str) -> Result<Channel, tonic::trans
 
 /// Like [`channel`], but the peer must be the node `name`. See [`Net::dial_node`].
 pub fn channel_to_node(net: Arc<dyn Net>, address: &str, name: &str) -> Result<Channel, tonic::transport::Error> {
-    let (to, name) = (address.to_owned(), name.to_owned());
+    let to = address.to_owned();
+    let name = name.to_owned();
     connect(address, move || net.dial_node(to.clone(), &name))
 }
 

@@ -59,7 +59,8 @@ pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::
         return if result == 0 { 0 } else { -1 };
     }
     let at = Duration::from_secs(START_S) + Duration::from_nanos(at_ns);
-    let (tv_sec, tv_nsec) = (at.as_secs().cast_signed(), i64::from(at.subsec_nanos()));
+    let tv_sec = at.as_secs().cast_signed();
+    let tv_nsec = i64::from(at.subsec_nanos());
     // SAFETY: the caller guarantees that the pointer is valid for writes.
     unsafe { time.write(libc::timespec { tv_sec, tv_nsec }) };
     0
@@ -75,7 +76,8 @@ mod tests {
     #[test]
     fn system_clocks_are_frozen_only_during_a_run() {
         let simulated = SimulatedClock::begin();
-        let (began, day) = (Instant::now(), SystemTime::now());
+        let began = Instant::now();
+        let day = SystemTime::now();
         std::thread::yield_now();
         assert_eq!(began.elapsed(), Duration::ZERO, "simulated time must not advance by itself");
         set_time(Duration::from_millis(1_500));

@@ -52,7 +52,8 @@ impl Net for MessageNet {
     }
 
     fn calls(&self, address: &str) -> Option<CallService> {
-        let (fabric, from) = (self.fabric.clone(), self.host);
+        let fabric = self.fabric.clone();
+        let from = self.host;
         let to = parse(address).and_then(|(name, port)| Some((fabric.host(name)?, port)));
         Some(CallService::new(tower::service_fn(move |request: Request<Body>| {
             let fabric = fabric.clone();
@@ -69,7 +70,8 @@ impl Net for MessageNet {
     }
 
     fn listen(&self, address: String) -> BoxFuture<'static, io::Result<Box<dyn Listener>>> {
-        let (fabric, host) = (self.fabric.clone(), self.host);
+        let fabric = self.fabric.clone();
+        let host = self.host;
         Box::pin(async move {
             let (_, port) = parse(&address).ok_or(io::ErrorKind::AddrNotAvailable)?;
             Ok(Box::new(MessageListener { fabric, host, port }) as Box<dyn Listener>)
@@ -169,7 +171,8 @@ impl Fabric {
             }
             return;
         }
-        let (endpoint, kind) = (self.with_endpoint(&packet, |end| (end.sender.clone(), end.task.clone())), packet.kind);
+        let endpoint = self.with_endpoint(&packet, |end| (end.sender.clone(), end.task.clone()));
+        let kind = packet.kind;
         let Some((sender, task)) = endpoint else { return };
         let forward = |item| drop(sender.send(item));
         match kind {

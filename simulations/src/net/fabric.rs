@@ -277,7 +277,9 @@ impl Fabric {
             return;
         };
         let (from, to) = if to_server { (*client, *server) } else { (*server, *client) };
-        let (between_nodes, is_mutation, dead) = (*between_nodes, *is_mutation, *dead);
+        let between_nodes = *between_nodes;
+        let is_mutation = *is_mutation;
+        let dead = *dead;
         let is_feed_event = *is_feed && !to_server && matches!(kind, Kind::Data(_));
         if dead || core.machines[from].muted {
             return;
@@ -409,7 +411,8 @@ impl Core {
         if std::mem::replace(&mut found.dead, true) {
             return;
         }
-        let (client, server) = (found.client, found.server);
+        let client = found.client;
+        let server = found.server;
         let late = late || self.rng.random_bool(0.3);
         for (to, to_server) in [(client, false), (server, true)] {
             let (min, max) = if late { KEEPALIVE_DELAY_US } else { RESET_DELAY_US };
@@ -421,7 +424,8 @@ impl Core {
     /// Like [`Self::break_stream`], but both ends notice after the usual latency, unless a partition is between them.
     fn close_stream(&mut self, stream: u64) {
         let Some(found) = self.streams.get_mut(&stream).filter(|found| !found.dead) else { return };
-        let (client, server) = (found.client, found.server);
+        let client = found.client;
+        let server = found.server;
         if self.rules.is_blocked(client, server) || self.rules.is_blocked(server, client) {
             return self.break_stream(stream, true);
         }
@@ -456,7 +460,8 @@ fn is_success_head(kind: &Kind) -> bool {
 }
 
 fn record(traffic: &TrafficDigest, at_us: u64, from: Host, to: Host, kind: &Kind) {
-    let (from, to) = (from as u64, to as u64);
+    let from = from as u64;
+    let to = to as u64;
     match kind {
         Kind::Open { head, body, .. } => {
             let path = head.uri.path().as_bytes();

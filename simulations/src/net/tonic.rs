@@ -152,7 +152,8 @@ impl SimNet {
 
 impl Net for SimNet {
     fn dial(&self, address: String) -> BoxFuture<'static, io::Result<Stream>> {
-        let (streams, host) = (self.streams.clone(), self.host.clone());
+        let streams = self.streams.clone();
+        let host = self.host.clone();
         Box::pin(async move {
             let target = address.rsplit_once(':').map_or(address.as_str(), |(name, _)| name);
             let connected = if streams.process(target).refusing.load(Ordering::Relaxed) {
@@ -172,7 +173,9 @@ impl Net for SimNet {
     }
 
     fn listen(&self, address: String) -> BoxFuture<'static, io::Result<Box<dyn Listener>>> {
-        let (streams, host, port) = (self.streams.clone(), self.host.clone(), self.gateway_port);
+        let streams = self.streams.clone();
+        let host = self.host.clone();
+        let port = self.gateway_port;
         Box::pin(async move {
             let listener = turmoil::net::TcpListener::bind(address).await?;
             let gateway = listener.local_addr()?.port() == port;

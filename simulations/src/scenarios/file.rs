@@ -262,7 +262,8 @@ impl Scenario {
     fn setup(&self, seed: u64, network: Network) -> anyhow::Result<Setup> {
         let RawWorld { nodes, shards_per_region, snapshot_every_entries, .. } = self.world;
         let mut rng = crate::clock::rng(seed, SHAPE_RNG_STREAM);
-        let (regions, founders) = (self.world.regions.draw(&mut rng), self.world.founders.draw(&mut rng));
+        let regions = self.world.regions.draw(&mut rng);
+        let founders = self.world.founders.draw(&mut rng);
         let mut setup =
             Setup { nodes, regions, shards_per_region, time_limit: RUN_TIME_MAX, ..Setup::new(seed, network) };
         setup.raft_settings.snapshot_every_entries = snapshot_every_entries;
@@ -311,7 +312,8 @@ impl Scenario {
     }
 
     pub fn workload_spec(&self, seed: u64, filter: &Filter) -> anyhow::Result<WorkloadSpec> {
-        let (setup, fault_phase_ms) = (self.setup(seed, Network::default())?, parse_ms(&self.run.storm)?);
+        let setup = self.setup(seed, Network::default())?;
+        let fault_phase_ms = parse_ms(&self.run.storm)?;
         let nodes: Vec<String> = (0..setup.nodes).map(|node| setup.name(node)).collect();
         let profile = if self.run.sparse { LoadProfile::SPARSE } else { LoadProfile::BUSY };
         let mut spec = WorkloadSpec::draw(seed, (nodes.clone(), profile), fault_phase_ms, filter);

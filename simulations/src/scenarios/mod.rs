@@ -330,7 +330,9 @@ fn run_script(
     let mut world = World::new(setup)?;
     world.start_all()?;
     let progress = Progress::default();
-    let (nodes, env, shared) = (world.connector("devices", &NODES), world.env(CLIENT_RNG_STREAM), progress.clone());
+    let nodes = world.connector("devices", &NODES);
+    let env = world.env(CLIENT_RNG_STREAM);
+    let shared = progress.clone();
     world.client("devices", async move {
         let mut owner = Owner::register(&nodes.connect()?, env, "alice", REGION_NAMES[1]).await?;
         devices(&mut owner, &nodes, &shared).await
@@ -361,7 +363,8 @@ fn link(seed: u64) -> Result<(), SimError> {
 fn cross_region(seed: u64) -> Result<(), SimError> {
     let devices = async |owner: &mut Owner, nodes: &ClientConnector, _: &Progress| {
         tokio::time::sleep(LEADERS_SETTLE_AFTER).await;
-        let (browser, phone) = (nodes.connect_via(&[2])?, nodes.connect_via(&[0])?);
+        let browser = nodes.connect_via(&[2])?;
+        let phone = nodes.connect_via(&[0])?;
         for _ in 0..3 {
             owner.link(&browser, &phone).await?;
         }

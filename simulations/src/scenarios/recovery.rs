@@ -70,7 +70,8 @@ fn caught_up(world: &World) -> bool {
 fn votes_everywhere(world: &World, node: usize) -> bool {
     let votes = |shard: ShardId| {
         let record = world.disk(node)?.get(Column::Meta, &keys::meta(shard, MetaKey::Applied)).ok()??;
-        let (id, sets) = (world.replica_id(node, shard)?, decode_voters(&record)?);
+        let id = world.replica_id(node, shard)?;
+        let sets = decode_voters(&record)?;
         Some(sets.len() == 1 && sets[0].contains(&id))
     };
     world.setup().map().shards().into_iter().all(|(shard, _)| votes(shard) == Some(true))
@@ -208,7 +209,8 @@ pub(super) fn recovered(seed: u64) -> Result<(), SimError> {
                     world.run_for(DISCOVERY_TIME)?;
                     cut_power(world, SURVIVOR)?;
                 }
-                let (disk, env) = (disk(world, SURVIVOR)?, world.env(CLIENT_RNG_STREAM + 1));
+                let disk = disk(world, SURVIVOR)?;
+                let env = world.env(CLIENT_RNG_STREAM + 1);
                 let report = recover(&[&*disk], &world.setup().map(), &env, &mut |_| {})?;
                 line(format_args!("recovered {} accounts in incarnation {}", report.accounts, report.incarnation));
                 world.start_all()?;

@@ -119,7 +119,8 @@ mod tests {
 
     #[test]
     fn unsupported_faults_are_not_required() {
-        let (tonic, messages) = (fault_kinds(Network::Tonic), fault_kinds(Network::Messages));
+        let tonic = fault_kinds(Network::Tonic);
+        let messages = fault_kinds(Network::Messages);
         assert!(!tonic.contains(&"message_reorder") && messages.contains(&"message_reorder"));
         assert!(tonic.contains(&"crash") && messages.len() == Fault::ALL.len());
     }

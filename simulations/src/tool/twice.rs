@@ -182,7 +182,8 @@ async fn pair(program: &Path, job: Job, dir: PathBuf, limit: Duration, keep: Opt
         sweep::copy_dir(&second.dir, &to.join("second"))?;
     }
     let worse = timed_out.unwrap_or(if first.status == RunStatus::Ok { &second } else { &first });
-    let (ended, trouble) = (worse.status, worse.failure_message());
+    let ended = worse.status;
+    let trouble = worse.failure_message();
     std::fs::remove_dir_all(&dir)?;
     let Job { scenario, seed, network, .. } = job;
     Ok(Pair { scenario, seed, network, identical, ended, lines, difference, replay, trouble })
@@ -208,7 +209,8 @@ fn compare_files(first: &Path, second: &Path, file: &str) -> std::io::Result<(u6
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     };
-    let (mut first, mut second) = (open(first)?, open(second)?);
+    let mut first = open(first)?;
+    let mut second = open(second)?;
     let next = |source: &mut Option<BufReader<File>>| -> std::io::Result<Vec<u8>> {
         let mut line = Vec::new();
         if let Some(source) = source {
@@ -218,9 +220,11 @@ fn compare_files(first: &Path, second: &Path, file: &str) -> std::io::Result<(u6
     };
     let mut above = std::collections::VecDeque::new();
     for line in 1.. {
-        let (a, b) = (next(&mut first)?, next(&mut second)?);
+        let a = next(&mut first)?;
+        let b = next(&mut second)?;
         if a != b {
-            let (first, second) = (display_line(&a), display_line(&b));
+            let first = display_line(&a);
+            let second = display_line(&b);
             let above = above.into_iter().filter_map(|line: Vec<u8>| display_line(&line)).collect();
             return Ok((line, Some(Difference { file: file.to_owned(), line, above, first, second })));
         }
@@ -272,7 +276,8 @@ fn text(pairs: &[Pair]) -> String {
     let mut table = output::table(&["scenario", "network", ">seeds", ">identical", ">lines"]);
     let mut groups: Vec<(&str, &str, u64, u64, u64)> = Vec::new();
     for pair in pairs {
-        let (same, lines) = (u64::from(pair.identical), pair.lines);
+        let same = u64::from(pair.identical);
+        let lines = pair.lines;
         match groups.iter_mut().find(|group| group.0 == pair.scenario && group.1 == pair.network) {
             Some(group) => (group.2, group.3, group.4) = (group.2 + 1, group.3 + same, group.4 + lines),
             None => groups.push((&pair.scenario, &pair.network, 1, same, lines)),
@@ -294,7 +299,8 @@ mod tests {
 
     fn compare_text(first: &str, second: Option<&str>) -> (u64, Option<Difference>) {
         let dir = tempfile::tempdir().unwrap();
-        let (a, b) = (dir.path().join("a"), dir.path().join("b"));
+        let a = dir.path().join("a");
+        let b = dir.path().join("b");
         std::fs::write(&a, first).unwrap();
         if let Some(second) = second {
             std::fs::write(&b, second).unwrap();

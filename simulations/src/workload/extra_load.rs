@@ -45,7 +45,8 @@ struct Reserve<'a> {
 
 /// Runs until the fault phase ends.
 pub async fn run(clients: &Clients, spec: &WorkloadSpec) {
-    let (driver, last_success) = (clients.with_retries(RESERVE_TIMEOUT, BACKOFF), Cell::new(Instant::now()));
+    let driver = clients.with_retries(RESERVE_TIMEOUT, BACKOFF);
+    let last_success = Cell::new(Instant::now());
     let reserve = Reserve { clients, spec, driver, last_success };
     let driver = clients.with_retries(Timing::DEFAULT.deadline, BACKOFF);
     let accounts = (0..RESERVE_ACCOUNTS).map(|index| reserve.run(index));
@@ -79,7 +80,8 @@ async fn run_short_lived(clients: &Clients, driver: &Arc<Driver>, mut rng: StdRn
 
 impl Reserve<'_> {
     async fn run(&self, index: usize) {
-        let (mut rng, regions) = (self.spec.rng(RNG_STREAM + 1 + index as u64), self.driver.regions.len());
+        let mut rng = self.spec.rng(RNG_STREAM + 1 + index as u64);
+        let regions = self.driver.regions.len();
         let mut account: Option<TestAccount> = None;
         for round in 0_u32.. {
             if self.clients.run_state.phase() != Phase::Faults {
@@ -110,8 +112,10 @@ impl Reserve<'_> {
 /// Links, replaces or unlinks a companion, and reads the result through another node. Returns whether that
 /// read was answered.
 async fn change_sessions(account: &TestAccount, nodes: usize, rng: &mut StdRng) -> bool {
-    let (actor, companions) = (account.actor("phone"), account.companions());
-    let (companion_at, primary_at) = (rng.random_range(0..nodes), rng.random_range(0..nodes));
+    let actor = account.actor("phone");
+    let companions = account.companions();
+    let companion_at = rng.random_range(0..nodes);
+    let primary_at = rng.random_range(0..nodes);
     // The more companions there are, the likelier one ends, so that the account stays below its limit.
     let target = companions.choose(rng).filter(|_| rng.random_range(0..3) < companions.len()).map(|one| one.session);
     match target {

@@ -99,14 +99,16 @@ async fn run_client_faults(sim_account: &SimAccount, mut rng: StdRng) {
 impl SimAccount {
     async fn perform(&self, action: Action, actor: &Actor, spec: &WorkloadSpec, rng: &mut StdRng) {
         let nodes = self.clients.node_count();
-        let (first_node, at) = (rng.random_range(0..nodes), rng.random_range(0..nodes));
+        let first_node = rng.random_range(0..nodes);
+        let at = rng.random_range(0..nodes);
         let abandon_after = rng.random_bool(spec.abandon_ratio).then(|| Duration::from_millis(rng.random_range(1..80)));
         let companion_at = if rng.random_bool(0.5) { self.home } else { at };
         let gives_up = rng.random_bool(GIVE_UP_RATIO);
         let options = LinkOptions { abandon_after, gives_up, ..LinkOptions::via(companion_at, first_node) };
         let route = Route { abandon_after, ..Route::write(first_node) };
         let companions = self.companions();
-        let (one, other) = (companions.choose(rng), companions.choose(rng));
+        let one = companions.choose(rng);
+        let other = companions.choose(rng);
         match (action, one, other) {
             (Action::List, ..) => {
                 self.list(actor, first_node).await;
@@ -127,7 +129,8 @@ impl SimAccount {
             (Action::TurnKey, ..) => self.rotate_region_key(actor, &options, rng).await,
             (Action::MoveHome, ..) => self.migrate(actor, &options, rng).await,
             (Action::ReplacePrimary, ..) => {
-                let (device, keep) = (self.clients.device(), rng.random_bool(0.7));
+                let device = self.clients.device();
+                let keep = rng.random_bool(0.7);
                 let request = request_id(&self.clients.env);
                 self.change_primary(actor, PendingChange::Replace { device, keep, request }, route).await;
             }
@@ -156,7 +159,8 @@ impl SimAccount {
             }
             (Action::RotateKey, Some(one), _) if rng.random_bool(0.7) => self.rotate_companion(actor, one, route).await,
             (Action::RotateKey, ..) => {
-                let (device, request) = (self.clients.device(), request_id(&self.clients.env));
+                let device = self.clients.device();
+                let request = request_id(&self.clients.env);
                 self.change_primary(actor, PendingChange::Rotate { device, request }, route).await;
             }
             (Action::Validate, Some(one), _) => {
@@ -208,8 +212,10 @@ async fn run_validator(clients: &Clients, node: usize, spec: &WorkloadSpec) {
             let has_grown = clients.node_count() > clients.gateway_count;
             let members = clients.run_state.members();
             let at = members.choose(&mut rng).copied().filter(|_| has_grown).unwrap_or(node);
-            let (name, is_streamed) = (actor.name(), rng.random_bool(0.4));
-            let (caller, subject) = (clients.recording(at, &name), (&known.account, known.session));
+            let name = actor.name();
+            let is_streamed = rng.random_bool(0.4);
+            let caller = clients.recording(at, &name);
+            let subject = (&known.account, known.session);
             let validate = async |level: Level| match is_streamed {
                 true => caller.validate_streamed(subject, level).await,
                 false => caller.validate(subject, level).await,

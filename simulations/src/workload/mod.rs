@@ -121,7 +121,8 @@ async fn run_phases(run_state: &RunState, clients: &Arc<Clients>, spec: &Rc<Work
     if spec.script.is_empty() {
         retired_keys::present_old_tokens(clients).await;
         let mut rng = spec.rng(LAST_ACCOUNT_RNG_STREAM);
-        let (home, node) = (rng.random_range(0..clients.regions.len()), rng.random_range(0..clients.node_count()));
+        let home = rng.random_range(0..clients.regions.len());
+        let node = rng.random_range(0..clients.node_count());
         match SimAccount::register(clients, "last", home, spec.accounts).await {
             Some(last) => {
                 let handoff = Box::pin(handoffs::check_completion(clients, spec));

@@ -53,7 +53,8 @@ impl Runner<'_> {
         self.run_state.record_step("world", AGES_ARE_BOUNDS, Duration::ZERO);
         self.run_state.recorder.note("world", Note::Limits { account_per_minute: spec.admission.account_per_minute });
         let mut plan = spec.plan.iter().peekable();
-        let (fault_phase, is_scripted) = (Duration::from_millis(spec.fault_phase_ms), !spec.script.is_empty());
+        let fault_phase = Duration::from_millis(spec.fault_phase_ms);
+        let is_scripted = !spec.script.is_empty();
         while self.world.elapsed() < fault_phase && !(is_scripted && self.run_state.is_script_done()) {
             while let Some(planned) = plan.next_if(|next| Duration::from_millis(next.at_ms) <= self.world.elapsed()) {
                 let mut event = planned.event.clone();

@@ -42,7 +42,8 @@ impl World {
     }
 
     fn rebuild(&mut self, survivor: usize, missing: &mut Vec<AccountId>) -> Result<Recovery, SimError> {
-        let (sim_node, sources) = (self.node(survivor)?, self.sources(survivor));
+        let sim_node = self.node(survivor)?;
+        let sources = self.sources(survivor);
         sources.iter().try_for_each(|node| self.crash(*node))?;
         sim_node.kill_switch.disarm();
         sim_node.disk().set_free_bytes(None);
@@ -87,7 +88,8 @@ impl World {
     /// impaired.
     pub fn up_to_date_node(&self) -> Option<usize> {
         let has_all = |node: usize| {
-            let (sources, mut shards) = (self.sources(node), self.map.hosted().into_iter());
+            let sources = self.sources(node);
+            let mut shards = self.map.hosted().into_iter();
             shards.all(|(shard, _)| {
                 let applied = self.members.iter().filter_map(|node| self.applied_index(*node, shard)).max();
                 Some(self.surviving_prefix(&sources, shard)) >= applied

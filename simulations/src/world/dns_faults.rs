@@ -56,7 +56,8 @@ impl ResolvingNet {
 
 impl Net for ResolvingNet {
     fn dial(&self, address: String) -> BoxFuture<'static, io::Result<Stream>> {
-        let (net, resolver) = (self.net.clone(), self.resolver.clone());
+        let net = self.net.clone();
+        let resolver = self.resolver.clone();
         Box::pin(async move {
             resolver.resolve().await?;
             net.dial(address).await
@@ -64,9 +65,11 @@ impl Net for ResolvingNet {
     }
 
     fn calls(&self, address: &str) -> Option<CallService> {
-        let (calls, resolver) = (self.net.calls(address)?, self.resolver.clone());
+        let calls = self.net.calls(address)?;
+        let resolver = self.resolver.clone();
         Some(CallService::new(tower::service_fn(move |request: Request<Body>| {
-            let (calls, resolver) = (calls.clone(), resolver.clone());
+            let calls = calls.clone();
+            let resolver = resolver.clone();
             async move {
                 resolver.resolve().await.map_err(|error| BoxError::from(Status::unavailable(error.to_string())))?;
                 calls.oneshot(request).await

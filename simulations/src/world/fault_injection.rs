@@ -243,7 +243,8 @@ impl World {
     fn apply_fault(&mut self, injection: &Injection) -> Result<(), SimError> {
         match injection {
             Injection::ConnectionReset { node } | Injection::HalfOpen { node } => {
-                let (sim_node, half_open) = (self.node(*node)?, injection.fault() == Fault::HalfOpen);
+                let sim_node = self.node(*node)?;
+                let half_open = injection.fault() == Fault::HalfOpen;
                 if !self.network.break_connections(&sim_node, half_open) {
                     return Err("the node has no open connection".into());
                 }

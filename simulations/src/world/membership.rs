@@ -37,7 +37,8 @@ impl World {
         let name = &self.nodes[node].name;
         self.map.hosted().into_iter().any(|(shard, _)| {
             let Some(stored) = self.committed_membership(shard) else { return false };
-            let (membership, own) = (stored.membership(), self.replica_id(node, shard));
+            let membership = stored.membership();
+            let own = self.replica_id(node, shard);
             let is_here = |id: &u64| membership.get_node(id).is_some_and(|member| member.name == *name);
             membership.voter_ids().filter(is_here).any(|id| Some(id) != own)
         })

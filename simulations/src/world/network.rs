@@ -104,9 +104,11 @@ impl SimNetwork {
                     tonic.sim.bounce(sim_node.name.as_str());
                     return Ok(true);
                 }
-                let (sim_node, setup) = (sim_node.clone(), setup.clone());
+                let sim_node = sim_node.clone();
+                let setup = setup.clone();
                 tonic.sim.host(sim_node.name.clone(), move || {
-                    let (sim_node, setup) = (sim_node.clone(), setup.clone());
+                    let sim_node = sim_node.clone();
+                    let setup = setup.clone();
                     async move {
                         sim_node.run(setup).await;
                         Ok(())

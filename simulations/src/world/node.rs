@@ -296,7 +296,8 @@ impl SimNode {
     fn log_writer(&self, engine: Arc<SimEngine>) -> LogWriter {
         let kill_switch = self.kill_switch.clone();
         let on_failure = Box::new(move |error: StoreError| kill_switch.die(ExitCause::Storage(error.to_string())));
-        let (max_ms, rng) = (self.sync_ms_max.clone(), self.rng.clone());
+        let max_ms = self.sync_ms_max.clone();
+        let rng = self.rng.clone();
         let sync_delay = move || match max_ms.load(Ordering::Relaxed) {
             0 => Duration::ZERO,
             max_ms => Duration::from_millis(rng.lock().random_range(0..=max_ms)),

@@ -260,7 +260,9 @@ impl Tap {
     fn meta(&self, state: &mut TapState, key: &[u8], value: &Bytes, batch: &[Write], visible: &dyn Read) {
         let Some(shard) = shard_of_key(key, MetaKey::Applied) else { return };
         let Some((generation, Some(log_id))) = decode_position(value) else { return };
-        let (node, log_index, term) = (self.node, log_id.index, log_id.leader_id.term);
+        let node = self.node;
+        let log_index = log_id.index;
+        let term = log_id.leader_id.term;
         let before = state.generations.insert((node, shard.0), generation);
         if generation > before.unwrap_or(FIRST_GENERATION) {
             state.stats.snapshots_installed += 1;
@@ -273,7 +275,8 @@ impl Tap {
         } else {
             state.stats.entries_applied += 1;
             if state.is_recording {
-                let (data, writes) = (state.entry(shard, log_index, term), applied::writes(batch));
+                let data = state.entry(shard, log_index, term);
+                let writes = applied::writes(batch);
                 state.applied.push(Applied::Entry { node, shard, log_index, term, data, writes });
             }
         }

@@ -85,7 +85,8 @@ impl World {
         }
         let is_reported = |shard| copy.outdated_since.get(shard).is_some_and(|at| self.calm_for(*at) > REPORTED_WITHIN);
         let restored = shards.iter().filter(|shard| is_kept(shard) && is_reported(*shard)).filter_map(|shard| {
-            let (replica, log_index) = (copied_id(*shard)?, copy.last_index(*shard));
+            let replica = copied_id(*shard)?;
+            let log_index = copy.last_index(*shard);
             Some(RestoredReplica { node, shard: *shard, replica, log_index, since: self.elapsed() })
         });
         let restored: Vec<_> = restored.collect();
@@ -120,7 +121,9 @@ impl World {
 
     /// Deletes a timer that would remove expired records long after the end of the run. No client can notice that.
     pub(super) fn drop_state_record(&mut self, node: usize) -> Result<(), SimError> {
-        let (disk, mut shared, mut single) = (self.node(node)?.disk(), Vec::new(), Vec::new());
+        let disk = self.node(node)?.disk();
+        let mut shared = Vec::new();
+        let mut single = Vec::new();
         for (shard, _) in self.map.shards() {
             let Some((generation, log_index)) = position(disk.as_ref(), shard) else { continue };
             let (from, to) = keys::state_range(shard, generation);

@@ -10,7 +10,8 @@ struct PeerRequest {
 /// For each link of a run, the requests between the primary's approval and its receipt. Each region has one node.
 fn links(seed: u64) -> Vec<Vec<PeerRequest>> {
     let trace = crate::trace("abroad", seed, Some("off,kindred_replica::transport::client=trace"));
-    let (mut links, mut link) = (Vec::new(), None);
+    let mut links = Vec::new();
+    let mut link = None;
     for line in trace.lines() {
         if line.ends_with("the phone approves") {
             link = Some(Vec::new());

@@ -22,7 +22,8 @@ const NEW: ShardId = ShardId(10_000);
 
 /// A copy of the node's disk without the shards before `first`, as a rebuild of those replicas leaves it.
 fn disk_from_shard(world: &World, node: usize, first: ShardId) -> Arc<SimEngine> {
-    let (disk, copy) = (world.disk(node).unwrap(), SimEngine::new());
+    let disk = world.disk(node).unwrap();
+    let copy = SimEngine::new();
     for column in Column::ALL {
         let records = disk.scan(column, &first.0.to_be_bytes(), &[u8::MAX; 16], usize::MAX).unwrap();
         let batch = records.into_iter().map(|(key, value)| Write::Put(column, key, value)).collect();
@@ -80,7 +81,8 @@ fn assert_deletion_is_retried(run: &mut Run, node: usize, shard: ShardId, target
     let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
     let _guard = tracing::subscriber::set_default(subscriber);
 
-    let (disk, id) = (run.world.disk(node).unwrap(), run.world.replica_id(node, shard));
+    let disk = run.world.disk(node).unwrap();
+    let id = run.world.replica_id(node, shard);
     disk.refuse(Some(Write::Delete(Column::Meta, keys::meta(shard, MetaKey::Replica))));
     run.world.start(node).unwrap();
     run.until(|_| disk.faults().commits_refused >= ATTEMPTS);

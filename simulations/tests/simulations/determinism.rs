@@ -5,7 +5,8 @@ use std::process::Command;
 use crate::trace;
 
 fn assert_deterministic(scenario: &str, seed: u64) {
-    let (first, second) = (trace(scenario, seed, None), trace(scenario, seed, None));
+    let first = trace(scenario, seed, None);
+    let second = trace(scenario, seed, None);
     assert!(first.len() > 10_000, "the trace is too short to include network traffic");
     if first != second {
         let at = first.lines().zip(second.lines()).position(|(a, b)| a != b);

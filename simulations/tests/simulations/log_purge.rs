@@ -28,7 +28,8 @@ fn log_is_kept_for_an_unreachable_member_and_purged_once_it_has_caught_up() {
     setup.raft_settings.snapshot_every_entries = ENTRIES;
     let mut world = World::new(setup).unwrap();
     world.start_all().unwrap();
-    let (connector, env) = (world.connector("devices", &[0, 1]), world.env(1));
+    let connector = world.connector("devices", &[0, 1]);
+    let env = world.env(1);
     world.client("devices", async move {
         tokio::time::sleep(Duration::from_secs(12)).await;
         let client = connector.connect()?;

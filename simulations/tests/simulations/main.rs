@@ -19,7 +19,8 @@ mod world;
 fn trace(scenario: &str, seed: u64, filter: Option<&str>) -> String {
     let args = ["run", scenario, "--seed", &seed.to_string(), "--trace"];
     let output = std::process::Command::new(env!("CARGO_BIN_EXE_sim")).args(args).args(filter).output().unwrap();
-    let (trace, error) = (String::from_utf8(output.stdout).unwrap(), String::from_utf8_lossy(&output.stderr));
+    let trace = String::from_utf8(output.stdout).unwrap();
+    let error = String::from_utf8_lossy(&output.stderr);
     let lines: Vec<_> = trace.lines().collect();
     let tail = lines[lines.len().saturating_sub(40)..].join("\n");
     assert!(output.status.success(), "sim run {scenario} --seed {seed}\n{tail}\n{error}");

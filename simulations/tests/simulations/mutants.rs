@@ -157,7 +157,8 @@ fn calls(code: &str, function: &str) -> bool {
     let is_boundary = |c: char| !c.is_alphanumeric() && c != '_';
     let name = function.split(is_boundary).next().unwrap();
     code.match_indices(name).any(|(at, _)| {
-        let (before, after) = (&code[..at], &code[at + name.len()..]);
+        let before = &code[..at];
+        let after = &code[at + name.len()..];
         (before.is_empty() || before.ends_with(is_boundary)) && after.starts_with(['(', ')', '<', ','])
     })
 }

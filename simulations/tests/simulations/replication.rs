@@ -67,7 +67,8 @@ fn assert_replaced_early(world: &mut World, node: usize, down_ms: u64) {
     let before = leaders(world);
     assert!(before.values().any(|(leader, _)| *leader == node));
     world.inject(&Injection::CrashAndClose { node, down_ms }).unwrap();
-    let (until, mut first) = (world.elapsed() + BEFORE_LEASE_ENDS, BTreeMap::new());
+    let until = world.elapsed() + BEFORE_LEASE_ENDS;
+    let mut first = BTreeMap::new();
     while world.elapsed() < until {
         world.step().unwrap();
         for (shard, leader) in leaders(world).into_iter().filter(|(shard, leader)| before[shard] != *leader) {
@@ -85,7 +86,9 @@ fn assert_replaced_early(world: &mut World, node: usize, down_ms: u64) {
 fn write_continuously(world: &mut World, accounts: u64) {
     for number in 0..accounts {
         let name = format!("account-{number}");
-        let (connector, env, account) = (world.connector(&name, &[1, 0, 2]), world.env(number + 1), name.clone());
+        let connector = world.connector(&name, &[1, 0, 2]);
+        let env = world.env(number + 1);
+        let account = name.clone();
         world.client(&name, async move {
             let client = connector.connect()?;
             let owner = Owner::register(&client, env.clone(), &account, "boston").await?;
@@ -307,8 +310,10 @@ fn standby_replaces_a_follower_that_stalls() {
 fn read_continuously(seed: u64) -> (World, Arc<AtomicU64>) {
     let mut setup = slow_elections(seed, Network::Tonic);
     setup.raft_settings.heartbeat_ms = 400;
-    let (mut world, reads) = (start(setup), Arc::new(AtomicU64::new(0)));
-    let (leader, confirmed) = (world.replicas(1).unwrap().replica(BOSTON).unwrap(), reads.clone());
+    let mut world = start(setup);
+    let reads = Arc::new(AtomicU64::new(0));
+    let leader = world.replicas(1).unwrap().replica(BOSTON).unwrap();
+    let confirmed = reads.clone();
     world.client("reader", async move {
         while leader.read_index().await.is_ok() {
             confirmed.fetch_add(1, Ordering::Relaxed);

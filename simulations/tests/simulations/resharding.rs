@@ -45,8 +45,9 @@ impl Run {
     pub fn spawn(&mut self, step: impl AsyncFnOnce(&Client, &Env, &mut Vec<Owner>) -> Result<(), SimError> + 'static) {
         self.steps += 1;
         let name = format!("step-{}", self.steps);
-        let (connector, env, shared) =
-            (self.world.connector(&name, &[0]), self.world.env(self.steps), self.owners.clone());
+        let connector = self.world.connector(&name, &[0]);
+        let env = self.world.env(self.steps);
+        let shared = self.owners.clone();
         self.world.client(&name, async move {
             let mut owners = shared.take();
             step(&connector.connect()?, &env, &mut owners).await?;
@@ -179,11 +180,13 @@ fn throttled_snapshot_outlasts_the_log_limit_and_is_sent_once() {
     run.world.run_for(Duration::from_secs(10)).unwrap();
     let bytes = run.world.replicas(leader).unwrap().shard_bytes(FIRST).unwrap();
 
-    let (began, (_, first)) = (run.world.elapsed(), position(&run.world, leader).unwrap());
+    let began = run.world.elapsed();
+    let (_, first) = position(&run.world, leader).unwrap();
     assert_eq!(position(&run.world, follower).unwrap().0, FIRST_GENERATION);
     run.world.start(follower).unwrap();
     run.until(|world| position(world, follower).unwrap().0 > FIRST_GENERATION);
-    let ((generation, _), (_, last)) = (position(&run.world, follower).unwrap(), position(&run.world, leader).unwrap());
+    let (generation, _) = position(&run.world, follower).unwrap();
+    let (_, last) = position(&run.world, leader).unwrap();
     // The last chunk delays only the next snapshot.
     assert!(run.world.elapsed() - began > Duration::from_secs(bytes / RATE / 2), "{bytes} bytes");
     assert!(last - first > 2 * ENTRIES, "the log did not pass its limit: {first} to {last}");

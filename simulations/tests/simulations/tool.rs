@@ -12,7 +12,8 @@ fn sim(line: &str, dir: &Path) -> Output {
 #[track_caller]
 fn run_text(line: &str, dir: &Path, code: i32) -> String {
     let output = sim(line, dir);
-    let (out, error) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let out = String::from_utf8_lossy(&output.stdout);
+    let error = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(code), "sim {line}\n{out}\n{error}");
     format!("{out}{error}")
 }

@@ -14,8 +14,10 @@ use crate::resharding::{FIRST, Run, is_idle, map};
 
 /// Watches an account of [`Run::start`] at the first of `nodes` that answers. Returns the version that it has reached.
 fn watch(run: &mut Run, account: usize, nodes: &[usize]) -> Rc<Cell<u64>> {
-    let (name, version) = (format!("watch-{account}"), Rc::new(Cell::new(0)));
-    let (connector, reached) = (run.world.connector(&name, nodes), version.clone());
+    let name = format!("watch-{account}");
+    let version = Rc::new(Cell::new(0));
+    let connector = run.world.connector(&name, nodes);
+    let reached = version.clone();
     run.world.client(&name, async move {
         let account = AccountId::new(format!("{account:064}").as_bytes()).unwrap();
         let mut watch = connector.connect()?.watch_account(&account, 0, "");

@@ -31,7 +31,8 @@ fn assert_passes(scenario: &str, seed: u64, extra_args: &[&str]) -> serde_json::
 
 #[test]
 fn swarm_run_is_deterministic() {
-    let (first, second) = (run("default", 1, &[]), run("default", 1, &["--until-ms", "1000000"]));
+    let first = run("default", 1, &[]);
+    let second = run("default", 1, &["--until-ms", "1000000"]);
     assert_eq!((&first.0, &first.1), (&second.0, &second.1));
     assert!(first.1.lines().count() > 200, "{}", first.1);
     // A checker proves nothing about a rule that the workload never runs into.

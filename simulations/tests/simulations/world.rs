@@ -26,7 +26,8 @@ fn world(network: Network) -> World {
     let mut world = World::new(setup).unwrap();
     world.start_all().unwrap();
     world.record_applied();
-    let (connector, env) = (world.connector("devices", &[0, 1, 2]), world.env(1));
+    let connector = world.connector("devices", &[0, 1, 2]);
+    let env = world.env(1);
     world.client("devices", async move { load(&connector.connect()?, env).await });
     world
 }
@@ -239,9 +240,11 @@ fn silently_damaged_replica_gets_a_new_id() {
     for injection in [older_copy, Injection::StateDivergence { node: 1 }] {
         let mut world = world_after(Network::Messages, 6);
         // The divergence drops a batched timer, which only an entry with several commands writes.
-        let (connector, env) = (world.connector("crowd", &[0, 1, 2]), world.env(2));
+        let connector = world.connector("crowd", &[0, 1, 2]);
+        let env = world.env(2);
         world.client("crowd", async move {
-            let (client, names) = (connector.connect()?, ["b", "c", "d", "e", "f", "g"]);
+            let client = connector.connect()?;
+            let names = ["b", "c", "d", "e", "f", "g"];
             let registrations = names.map(|name| Owner::register(&client, env.clone(), name, "boston"));
             futures::future::try_join_all(registrations).await.map(drop)
         });
@@ -259,7 +262,8 @@ fn silently_damaged_replica_gets_a_new_id() {
 #[test]
 fn rebuild_without_an_injected_fault_is_a_violation() {
     let mut world = world_after(Network::Messages, 8);
-    let (disk, (from, to)) = (world.disk(1).unwrap(), keys::state_range(ShardId(200), FIRST_GENERATION));
+    let disk = world.disk(1).unwrap();
+    let (from, to) = keys::state_range(ShardId(200), FIRST_GENERATION);
     let (key, _) = disk.last(Column::State, &from, &to).unwrap().unwrap();
     assert!(disk.corrupt(Column::State, &key, 0));
     world.run_for(Duration::from_secs(15)).unwrap();
@@ -330,10 +334,12 @@ fn node_recovers_from_bad_config() {
 fn watch_resumes_after_half_open_connection() {
     let mut world = World::new(Setup::new(7, Network::Tonic)).unwrap();
     world.start_all().unwrap();
-    let (watching, linking, env) =
-        (world.connector("devices", &[0]), world.connector("devices", &[1, 2]), world.env(1));
+    let watching = world.connector("devices", &[0]);
+    let linking = world.connector("devices", &[1, 2]);
+    let env = world.env(1);
     world.client("devices", async move {
-        let (watching, linking) = (watching.connect()?, linking.connect()?);
+        let watching = watching.connect()?;
+        let linking = linking.connect()?;
         let mut owner = Owner::register(&linking, env, "alice", "boston").await?;
         let mut watch = watching.watch_account(&owner.phone.account, 0, "");
         watch.next().await?;
@@ -371,7 +377,8 @@ fn node_without_region_keys_serves_but_does_not_lead() {
     setup.key_regions = [(0, vec![0, 2]), (1, vec![0, 1]), (2, vec![1, 2])].into();
     let mut world = World::new(setup).unwrap();
     world.start_all().unwrap();
-    let (connector, env) = (world.connector("devices", &[0]), world.env(1));
+    let connector = world.connector("devices", &[0]);
+    let env = world.env(1);
     world.client("devices", async move {
         let client = connector.connect()?;
         let mut owner = Owner::register(&client, env.clone(), "alice", "boston").await?;
@@ -411,7 +418,8 @@ fn print_world_digest() {
     let seed = std::env::var("WORLD_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(1);
     let mut world = World::new(Setup::new(seed, network)).unwrap();
     world.start_all().unwrap();
-    let (connector, env) = (world.connector("devices", &[0, 1, 2]), world.env(1));
+    let connector = world.connector("devices", &[0, 1, 2]);
+    let env = world.env(1);
     world.client("devices", async move { load(&connector.connect()?, env).await });
     world.run_for(Duration::from_secs(4)).unwrap();
     world.inject(&Injection::PowerLoss { nodes: vec![1], lose_per_mille: 500, down_ms: 700 }).unwrap();

@@ -83,7 +83,8 @@ pub fn check_history(events: &[Event]) -> Report {
         failover_ms: failover_ms(&timeline),
         ..Report::default()
     };
-    let (mut attempted, mut completed) = (BTreeSet::new(), BTreeSet::new());
+    let mut attempted = BTreeSet::new();
+    let mut completed = BTreeSet::new();
     for op in &timeline.operations {
         report.operations += 1;
         match (op.answer().is_some(), op.is_refused()) {
@@ -221,7 +222,8 @@ mod tests {
         let mut history = HistoryBuilder::base();
         let mut version = 3;
         for number in 4..1000 {
-            let (session, ticket) = (format!("s{number}"), format!("t{number}"));
+            let session = format!("s{number}");
+            let ticket = format!("t{number}");
             let present = ["s1", "s2", "s3", session.as_str()];
             let linked = Answer { seq: Some(number), ..HistoryBuilder::linked(&session, version + 1, &present) };
             history.ok("phone", HistoryBuilder::approve(&ticket, &ticket), linked);

@@ -78,7 +78,8 @@ impl RecordingClient<'_> {
             request: request.to_string(),
             set_version: None,
         };
-        let (by, mut signer) = (Some(signer.session.to_string()), signer.clone());
+        let by = Some(signer.session.to_string());
+        let mut signer = signer.clone();
         let call = async { self.client.unlink_others(&mut signer, request).await };
         self.attempt(op, call, |reply| Answer { by, ..record::unlinked_others(reply) }).await
     }

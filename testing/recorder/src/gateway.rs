@@ -20,7 +20,8 @@ pub struct RecordingGateway {
 
 impl RecordingGateway {
     pub fn check(&self, recorder: &Recorder, (account_id, target): (&AccountId, SessionId), token: &Token) -> Verdict {
-        let (account, session) = (account_id.to_string(), target.to_string());
+        let account = account_id.to_string();
+        let session = target.to_string();
         let op = Operation::Check { account, session, token: token.name().to_owned() };
         let pending = recorder.call(&self.actor, op);
         let verdict = self.gateway.check(&token.jwt);

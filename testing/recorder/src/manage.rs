@@ -61,7 +61,8 @@ impl RecordingClient<'_> {
         (target, pinned): (&SessionId, bool),
         request: RequestId,
     ) -> Result<session::PinReply, Error> {
-        let (account, session) = (signer.account.to_string(), target.to_string());
+        let account = signer.account.to_string();
+        let session = target.to_string();
         let op = Operation::Pin { account, session, pinned, request: request.to_string() };
         self.attempt(op, self.client.pin(signer, target, pinned, request), |reply| committed_at(reply.log_index)).await
     }
@@ -115,7 +116,8 @@ impl RecordingClient<'_> {
         is_compromised: bool,
         request: RequestId,
     ) -> Result<session::UnlinkReply, Error> {
-        let (account, session) = (account_id.to_string(), target.to_string());
+        let account = account_id.to_string();
+        let session = target.to_string();
         let op = Operation::Unlink { account, session, request: request.to_string() };
         let operator = Operator { client: self.client, account: account_id, request };
         self.attempt(op, operator.unlink(target, is_compromised), record::unlinked).await
@@ -146,6 +148,8 @@ fn committed_at(log_index: u64) -> Answer {
 }
 
 fn replacement(account: &AccountId, device: &Device, keep_companions: bool, request: RequestId) -> Operation {
-    let (account, device_key, request) = (account.to_string(), device.key().to_string(), request.to_string());
+    let account = account.to_string();
+    let device_key = device.key().to_string();
+    let request = request.to_string();
     Operation::ReplacePrimary { account, device_key, keep_companions, request, ends: None }
 }

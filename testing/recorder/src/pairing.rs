@@ -43,7 +43,8 @@ pub struct PreparedApproval {
 
 impl DisplayedTicket {
     pub fn of(name: String, device: Device, reply: pairing::OpenTicketReply) -> Option<Self> {
-        let (ticket, qr) = (TicketId::from_slice(&reply.ticket)?, Qr::parse(&reply.qr_payload)?);
+        let ticket = TicketId::from_slice(&reply.ticket)?;
+        let qr = Qr::parse(&reply.qr_payload)?;
         Some(Self { name, device, ticket, qr, payload: reply.qr_payload })
     }
 }

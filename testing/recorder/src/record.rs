@@ -112,13 +112,15 @@ pub fn revoked(event: &FeedEvent) -> Option<Answer> {
         return None;
     };
     let to_stub = |ended: &EndedSession| stub(&ended.session, ended.reason, ended.log_index);
-    let (tombstones, snapshot) = (sessions.iter().map(to_stub).collect(), matches!(event, FeedEvent::Snapshot { .. }));
+    let tombstones = sessions.iter().map(to_stub).collect();
+    let snapshot = matches!(event, FeedEvent::Snapshot { .. });
     Some(Answer { shard: Some(*shard), tombstones, snapshot, ..Answer::default() })
 }
 
 /// The part of a tombstone that gateways receive.
 fn stub(ended: &SessionId, reason: session::EndReason, log_index: u64) -> Tombstone {
-    let (reason, command) = (reason.as_str_name().to_owned(), String::new());
+    let reason = reason.as_str_name().to_owned();
+    let command = String::new();
     Tombstone { session: ended.to_string(), reason, command, log_index, set_version: 0 }
 }
 
@@ -187,7 +189,8 @@ mod tests {
 
     #[test]
     fn gateway_sign_out_is_recorded_with_a_stub() {
-        let (session, reason) = (SessionId([7; 16]), session::EndReason::SelfLogout);
+        let session = SessionId([7; 16]);
+        let reason = session::EndReason::SelfLogout;
         let out = gateway::SignedOut { session, seq: 2, reason, log_index: 5 };
         let answer = checked(&gateway::Verdict::SignedOut(out));
         assert_eq!((answer.verdict, answer.problem), (Some(Verdict::SignedOut), None));

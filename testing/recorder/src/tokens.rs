@@ -19,7 +19,8 @@ pub struct Token {
 impl Token {
     fn parse(jwt: &str) -> Option<Self> {
         let (_, signature) = jwt.rsplit_once('.')?;
-        let (key, name) = (unverified_kid(jwt)?, signature.get(..22)?.to_owned());
+        let key = unverified_kid(jwt)?;
+        let name = signature.get(..22)?.to_owned();
         Some(Self { jwt: jwt.to_owned(), name, key })
     }
 

@@ -102,7 +102,8 @@ fn is_map_with_directory_shards(message: &DynamicMessage) -> bool {
     if message.descriptor().name() != "ShardMap" {
         return false;
     }
-    let (directory, transfer) = (message.get_field_by_name("directory"), message.get_field_by_name("transfer"));
+    let directory = message.get_field_by_name("directory");
+    let transfer = message.get_field_by_name("transfer");
     let directory = directory.as_deref().and_then(Value::as_list).unwrap_or_default();
     let source = transfer.as_deref().and_then(Value::as_message).and_then(|it| it.get_field_by_name("from"));
     directory.len() > 1 || source.is_some_and(|source| directory.contains(&source))

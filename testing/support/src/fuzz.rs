@@ -63,7 +63,8 @@ impl Mutator {
     }
 
     fn change(&mut self, bytes: &mut Vec<u8>) {
-        let (at, len) = (self.random.below(bytes.len()), bytes.len());
+        let at = self.random.below(bytes.len());
+        let len = bytes.len();
         match self.random.below(9) {
             0 if len > 0 => bytes[at] ^= 1 << self.random.below(8),
             1 if len > 0 => bytes[at] = self.random.next().to_le_bytes()[0],
@@ -96,7 +97,8 @@ impl Mutator {
     fn edge(&mut self, bytes: &mut [u8], at: usize) {
         let width = 1 << self.random.below(4);
         let edge = EDGES[self.random.below(EDGES.len())].to_be_bytes();
-        let (is_big, rest) = (self.random.below(2) == 0, &edge[8 - width..]);
+        let is_big = self.random.below(2) == 0;
+        let rest = &edge[8 - width..];
         for (n, byte) in bytes.iter_mut().skip(at).take(width).enumerate() {
             *byte = if is_big { rest[n] } else { rest[width - 1 - n] };
         }

@@ -21,8 +21,8 @@ impl CustomCluster {
         cluster.succeed("keys new --regions eu --out keys");
         for (name, ports) in names.iter().zip(free_ports(3 * names.len()).unwrap().chunks_exact(3)) {
             let [gateway, node, operations] = [0, 1, 2].map(|index| format!("127.0.0.1:{}", ports[index]));
-            let (listen, mut command) =
-                (Listen { gateway, node, operations, web: OFF.into(), ..Listen::default() }, kindred().unwrap());
+            let listen = Listen { gateway, node, operations, web: OFF.into(), ..Listen::default() };
+            let mut command = kindred().unwrap();
             std::fs::create_dir(cluster.path(name)).unwrap();
             command.current_dir(cluster.root());
             let process = NodeProcess::new(name, "eu", listen, cluster.path(name), command);

@@ -150,7 +150,8 @@ impl TestAccount {
 
     /// Links a companion, with each device on its own nodes, and asserts that all siblings survive.
     pub async fn link(&mut self, users: &TestUsers, cluster: &Cluster, companion: &[usize], phone: &[usize]) {
-        let (companion, approver) = (cluster.client(companion).unwrap(), cluster.client(phone).unwrap());
+        let companion = cluster.client(companion).unwrap();
+        let approver = cluster.client(phone).unwrap();
         let receipt = users.link(&mut self.phone, &companion, &approver).await.unwrap().receipt;
         assert_eq!(receipt.sessions_before, self.sessions, "a sibling is lost");
         self.sessions.push(receipt.session);

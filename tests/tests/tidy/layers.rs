@@ -75,14 +75,16 @@ fn forbidden_imports(file: &Path, text: &str) -> Vec<String> {
     let layer = |module: &str| LAYERS.iter().position(|row| row.contains(&module));
     let modules = module_path(file);
     let Some(own) = layer(modules[0]) else { return Vec::new() };
-    let (mut problems, mut depth) = (Vec::new(), modules.len());
+    let mut problems = Vec::new();
+    let mut depth = modules.len();
     for (index, line) in text.lines().map(without_comment).enumerate() {
         depth += usize::from(line == "mod tests {");
         let up_to_root = "super::".repeat(depth);
         for path in line.split("crate::").skip(1).chain(line.split(&up_to_root).skip(1)) {
             let name = path.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default();
             if name != modules[0] && !OUTSIDE_LAYERS.contains(&name) && layer(name).is_none_or(|other| other <= own) {
-                let (file, number) = (file.display(), index + 1);
+                let file = file.display();
+                let number = index + 1;
                 problems.push(format!("{file}:{number}: `{name}` is not a module in a layer below `{}`", modules[0]));
             }
         }

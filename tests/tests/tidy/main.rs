@@ -307,7 +307,8 @@ fn without_comment(line: &str) -> String {
 fn undocumented(path: &Path, text: &str) -> Vec<String> {
     let mut found = Vec::new();
     let mut blocks: Vec<&str> = Vec::new();
-    let (mut after_comment, mut at_start) = (false, true);
+    let mut after_comment = false;
+    let mut at_start = true;
     for (index, line) in text.lines().enumerate() {
         let code = without_comment(line).trim().to_owned();
         if code.is_empty() {

@@ -38,7 +38,8 @@ fn calls_into(core: &str, spec: &str) -> Vec<String> {
     let names = |pattern: &str, text: &str| -> BTreeSet<String> {
         Regex::new(pattern).unwrap().captures_iter(text).map(|found| found[1].to_owned()).collect()
     };
-    let (theirs, own) = (names(r"pub (?:const )?fn (\w+)", core), names(r"fn (\w+)\(\s*&(?:mut )?self", &spec));
+    let theirs = names(r"pub (?:const )?fn (\w+)", core);
+    let own = names(r"fn (\w+)\(\s*&(?:mut )?self", &spec);
     let is_allowed = |name: &str| own.contains(name) || ACCESSORS.contains(&name) || STANDARD.contains(&name);
     let called = names(r"\.(\w+)\(", &spec).into_iter().chain(names(r"\b[A-Z]\w*::([a-z_0-9]+)\b", &spec));
     let calls = called.filter(|name| theirs.contains(name) && !is_allowed(name));

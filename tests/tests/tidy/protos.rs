@@ -31,7 +31,8 @@ fn public_protos_have_go_and_java_options() {
 
 /// The options of a file. Changing one renames the generated code in users' programs.
 fn options(path: &Path, package: &str) -> [String; 4] {
-    let (go_path, go_name) = (package.replace('.', "/"), package.trim_start_matches("kindred.").replace('.', ""));
+    let go_path = package.replace('.', "/");
+    let go_name = package.trim_start_matches("kindred.").replace('.', "");
     let words = path.file_stem().unwrap().to_str().unwrap().split('_');
     let class: String = words.map(|word| word[..1].to_uppercase() + &word[1..]).collect();
     [

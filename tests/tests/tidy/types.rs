@@ -46,14 +46,17 @@ fn oversized(files: &[(PathBuf, String)]) -> Vec<String> {
     let method = Regex::new(r"(?m)^    (?:pub\S* )?(?:const |async )*fn ").unwrap();
     let package = |path: &Path| path.ancestors().find(|dir| dir.ends_with("src")).map(Path::to_owned);
 
-    let (mut homes, mut problems) = (BTreeMap::<_, Vec<&PathBuf>>::new(), Vec::new());
+    let mut homes = BTreeMap::<_, Vec<&PathBuf>>::new();
+    let mut problems = Vec::new();
     for (path, text) in files {
         for found in definition.captures_iter(text) {
             homes.entry((package(path), found[1].to_owned())).or_default().push(path);
             let fields: Vec<_> = field.captures_iter(found.get(2).map_or("", |body| body.as_str())).collect();
             let is_data = fields.iter().all(|field| field[0].contains("pub "));
             if fields.len() > FIELDS_MAX && !is_data {
-                let (path, name, count) = (path.display(), &found[1], fields.len());
+                let path = path.display();
+                let name = &found[1];
+                let count = fields.len();
                 problems.push(format!("{path}: {name} has {count} fields, at most {FIELDS_MAX}"));
             }
         }

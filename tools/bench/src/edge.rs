@@ -117,7 +117,9 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
 fn measure_checks(gateway: &Gateway, tokens: &[String], count: usize) -> anyhow::Result<f64> {
     // A large stride avoids locality that a real gateway would not have.
     const STRIDE: usize = 7_368_787;
-    let (mut at, mut valid, mut elapsed) = (0, 0, Duration::ZERO);
+    let mut at = 0;
+    let mut valid = 0;
+    let mut elapsed = Duration::ZERO;
     let mut texts = vec![String::new(); BATCH_TOKENS];
     let rounds = count.div_ceil(BATCH_TOKENS);
     for _ in 0..rounds {

@@ -68,7 +68,8 @@ async fn measure_idle(args: &Args, env: &Env, shards: u32) -> anyhow::Result<Idl
     let groups = harness.shard_map().shards().len();
     let bar = spinner(&format!("measuring {groups} idle groups"));
     sleep(SETTLE_TIME).await;
-    let (before, terms) = (harness.wait_caught_up().await?, harness.terms().await);
+    let before = harness.wait_caught_up().await?;
+    let terms = harness.terms().await;
     let timers: Vec<_> = harness.pids().into_iter().map(|pid| CpuTimer::start(vec![pid])).collect();
     sleep(Duration::from_secs(args.seconds.into())).await;
     let cores = timers.into_iter().map(|timer| timer.stop().server_cores()).collect();

@@ -69,7 +69,8 @@ async fn run(args: Args) -> anyhow::Result<()> {
 async fn bench(args: &Args) -> anyhow::Result<()> {
     let env = kindred_client::env::real();
     let mut harness = start_cluster(args, &env).await?;
-    let (before, terms) = (harness.wait_caught_up().await?, harness.terms().await);
+    let before = harness.wait_caught_up().await?;
+    let terms = harness.terms().await;
     let mut points = Vec::new();
     for operation in &args.operations {
         for pace in args.paces() {
@@ -116,7 +117,8 @@ async fn run_operation(
     operation: Operation,
     pace: &Pace,
 ) -> anyhow::Result<Measurement> {
-    let (links, duration) = (args.links as usize, args.duration());
+    let links = args.links as usize;
+    let duration = args.duration();
     let popularity = KeyDistribution { zipf: args.zipf, seed: args.seed };
     use Operation::{Mixed, Validate, ValidateLocal, ValidateStream};
     if matches!(operation, Validate | ValidateStream | ValidateLocal | Mixed) {
@@ -134,7 +136,8 @@ async fn run_operation(
         Operation::Pairing => harness.pairings(links / 4, pace).await,
         Operation::Revocation => harness.revocations(args.gateways as usize, args.changes as usize).await,
         Operation::Watch => {
-            let (watchers, accounts) = (args.watchers as usize, args.watched as usize);
+            let watchers = args.watchers as usize;
+            let accounts = args.watched as usize;
             harness.fan_out(FanOut { watchers, accounts, changes: args.changes as usize }).await
         }
     }

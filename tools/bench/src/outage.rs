@@ -71,7 +71,8 @@ struct Pass {
 }
 
 pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
-    let (count, unlinked) = (args.sessions as usize, args.unlinked as usize);
+    let count = args.sessions as usize;
+    let unlinked = args.unlinked as usize;
     if unlinked > count / 2 {
         return Err(Exit::usage("--unlinked must be at most half of --sessions"));
     }
@@ -120,7 +121,8 @@ impl Harness<'_> {
     async fn renew_tokens(&self, devices: Vec<(usize, &LinkedDevice)>) -> anyhow::Result<Vec<TokenCase>> {
         let bar = progress(devices.len(), "tokens");
         let renewed = futures::stream::iter(devices).map(async |(home, device)| {
-            let (client, request) = (&self.fixtures.clients[home], request_id(self.fixtures.env));
+            let client = &self.fixtures.clients[home];
+            let request = request_id(self.fixtures.env);
             let reply = client.renew_token(device, Audience::Edge, || 0, request).await;
             bar.inc(1);
             let token = reply.rpc_context("renew")?.token.context("the renewal reply has no token")?.jwt;
@@ -180,9 +182,11 @@ impl Gateways {
         companions: &[(&TestAccount, &LinkedDevice)],
         cases: &mut [TokenCase],
     ) -> anyhow::Result<CallStats> {
-        let (mut stats, bar) = (CallStats::new()?, progress(cases.len(), "sessions unlinked"));
+        let mut stats = CallStats::new()?;
+        let bar = progress(cases.len(), "sessions unlinked");
         for (number, ((account, companion), case)) in companions.iter().zip(cases).enumerate() {
-            let (client, request) = (&harness.fixtures.clients[account.home], request_id(harness.fixtures.env));
+            let client = &harness.fixtures.clients[account.home];
+            let request = request_id(harness.fixtures.env);
             let ended = client.unlink(&account.primary, &companion.session, request).await;
             ended.rpc_context("unlink")?;
             let replied_at = Instant::now();
@@ -319,7 +323,8 @@ impl Drop for KillOnDrop {
 async fn request_verdict(stream: &mut BufReader<TcpStream>, token: &str) -> io::Result<(String, bool)> {
     let request = format!("GET / HTTP/1.1\r\nhost: edge\r\nauthorization: Bearer {token}\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
-    let (mut headers, mut line) = (BTreeMap::new(), String::new());
+    let mut headers = BTreeMap::new();
+    let mut line = String::new();
     stream.read_line(&mut line).await?;
     let is_accepted = line.starts_with("HTTP/1.1 200 ");
     loop {
@@ -356,7 +361,8 @@ fn report(args: &Args, passes: &[Pass], refused: &CallStats) -> anyhow::Result<(
     } else {
         let mut grid = table(&["checked by", "while", "sessions", "wrong", "checks/s"]);
         for Pass { checker, phase, stats } in passes {
-            let (failed, per_s) = (stats.failed().to_string(), format!("{:.0}", stats.per_second()));
+            let failed = stats.failed().to_string();
+            let per_s = format!("{:.0}", stats.per_second());
             grid.add_row([(*checker).to_owned(), (*phase).to_owned(), args.sessions.to_string(), failed, per_s]);
         }
         println!("{grid}");

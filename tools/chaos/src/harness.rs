@@ -111,7 +111,8 @@ impl<'a> Run<'a> {
             FailpointClients::new(&cluster.net, cluster.nodes.iter().map(|node| (&*node.name, &*node.gateway)))?;
         let connect = |addresses: &[String]| Client::connect(cluster.net.clone(), addresses);
         let addresses: Vec<_> = cluster.nodes.iter().map(|node| node.gateway.clone()).collect();
-        let (any_node, nodes) = (connect(&addresses)?, addresses.chunks(1).map(connect).collect::<Result<_, _>>()?);
+        let any_node = connect(&addresses)?;
+        let nodes = addresses.chunks(1).map(connect).collect::<Result<_, _>>()?;
         let (id, _) = any_node.cluster().await.context("request the cluster id")?;
         let regions = layout.regions();
         let map = ShardMap::initial(&regions, shards_per_region);
@@ -130,7 +131,8 @@ impl<'a> Run<'a> {
     /// Keeps the files, and returns an error that says where they are.
     pub(crate) fn fail(self, reason: &str) -> anyhow::Error {
         let root = self.temporary.map_or(self.root, tempfile::TempDir::keep);
-        let (history, root) = (self.history.display(), root.display());
+        let history = self.history.display();
+        let root = root.display();
         Exit::error(exit::FAILED, format!("{reason}\n  history: {history}\n  node logs: {root}/*/node.log"))
     }
 }
@@ -184,7 +186,8 @@ impl Harness {
     /// and the shard map is only a guess.
     pub(crate) fn external(recorder: Arc<Recorder>, connections: Connections) -> Self {
         let names = (1..=connections.nodes.len()).map(|number| (format!("connection {number}"), true.into()));
-        let (states, map) = (Arc::new(NodeStates(names.collect())), ShardMap::initial(&connections.regions, 1));
+        let states = Arc::new(NodeStates(names.collect()));
+        let map = ShardMap::initial(&connections.regions, 1);
         let driver = Driver::new(recorder, kindred_client::env::real(), connections, states.clone(), Timing::DEFAULT);
         Self { driver, map, states, is_over: false.into() }
     }

@@ -183,7 +183,8 @@ impl Drop for OpenCharge<'_> {
         if self.is_refunded {
             return;
         }
-        let (keys, mut tickets) = (&self.keys, self.budgets.tickets());
+        let keys = &self.keys;
+        let mut tickets = self.budgets.tickets();
         if tickets.is_paid(&keys.ticket) {
             // A concurrent attempt of the same request has paid.
             self.budgets.refund_open(keys);

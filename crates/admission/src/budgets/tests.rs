@@ -14,7 +14,8 @@ fn keys<'a>(ticket: u8, device: &'a str, address: &str) -> OpenKeys<'a> {
 }
 
 fn open(budgets: &Budgets, keys: OpenKeys<'_>) -> Result<(), Scope> {
-    let (checked, charged) = (budgets.check_open(&keys), budgets.charge_open(keys).map(drop));
+    let checked = budgets.check_open(&keys);
+    let charged = budgets.charge_open(keys).map(drop);
     assert_eq!(checked, charged);
     charged.map_err(|refusal| refusal.scope)
 }
@@ -47,7 +48,8 @@ async fn request_is_paid_for_once() {
         "the first attempt may have committed"
     );
     drop((charge(1), charge(1)));
-    let (failing, succeeding) = (budgets.charge_open(keys(2, "b", "")), budgets.charge_open(keys(2, "b", "")));
+    let failing = budgets.charge_open(keys(2, "b", ""));
+    let succeeding = budgets.charge_open(keys(2, "b", ""));
     failing.unwrap().unwrap().refund(false);
     drop(succeeding);
     assert_eq!(budgets.open_tickets(), 2);

@@ -150,7 +150,8 @@ impl Gate {
         write: impl Future<Output = T>,
         log_index: impl Fn(&T) -> u64,
     ) -> T {
-        let (started, (known_index, measured)) = (Instant::now(), self.scheduler.lock().start_measuring(shard));
+        let started = Instant::now();
+        let (known_index, measured) = self.scheduler.lock().start_measuring(shard);
         let may_have_lingered = may_linger && measured.is_alone();
         let result = write.await;
         let log_index = log_index(&result);

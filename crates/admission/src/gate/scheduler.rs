@@ -144,7 +144,8 @@ impl Scheduler {
     }
 
     pub(super) fn observe_commit(&mut self, shard: u32, commit: Commit, now: Instant) {
-        let (latency, is_node_idle) = (commit.latency.as_secs_f64(), self.node.is_idle());
+        let latency = commit.latency.as_secs_f64();
+        let is_node_idle = self.node.is_idle();
         let shard = self.shard(shard);
         (shard.log_index, shard.is_stalled) = (shard.log_index.max(commit.log_index), false);
         if commit.may_have_lingered && shard.writes.target().is_some_and(|target| latency > target) {
@@ -247,7 +248,8 @@ impl Scheduler {
             let turn = |turns: &Expiring<Key, ()>, key: &Key| turns.expiry(key).unwrap_or(0).max(**id);
             (turn(&self.group_turns, &call.flow.group), turn(&self.member_turns, &call.flow.member))
         })?;
-        let (id, flow) = (*id, call.flow.clone());
+        let id = *id;
+        let flow = call.flow.clone();
         self.next_id += 1;
         self.group_turns.insert(flow.group, (), self.next_id);
         self.member_turns.insert(flow.member, (), self.next_id);
@@ -261,7 +263,8 @@ impl Scheduler {
 
     /// What keeps a call from starting now.
     fn obstacle(&self, id: u32, priority: Priority, now: Instant) -> Option<Scope> {
-        let (shard, node) = (self.shards.get(&id)?, &self.node.limit);
+        let shard = self.shards.get(&id)?;
+        let node = &self.node.limit;
         let writes = &shard.writes.limit;
         let scope = |is_shard_full: bool, is_node_full: bool| match (is_shard_full, is_node_full) {
             (true, _) => Some(Scope::Shard),

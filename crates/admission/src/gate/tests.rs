@@ -68,7 +68,8 @@ impl Model {
             *self.tallies.lock().entry(name).or_default().refusals.entry((priority, refusal.scope)).or_default() += 1;
             return false;
         }
-        let (started, round_trip_ms) = (Instant::now(), self.round_trips_ms[shard as usize].load(Relaxed));
+        let started = Instant::now();
+        let round_trip_ms = self.round_trips_ms[shard as usize].load(Relaxed);
         let commit = async {
             let computed = {
                 let mut free_at = self.cpu_free_at.lock();
@@ -114,7 +115,9 @@ impl Model {
 
     /// Starts `per_second` pairings, each with a new device, until the result is dropped.
     fn load(self: &Arc<Self>, name: &'static str, per_second: u64, user: fn(u64) -> (u32, u64)) -> JoinSet<()> {
-        let (model, mut load, started) = (self.clone(), JoinSet::new(), Instant::now());
+        let model = self.clone();
+        let mut load = JoinSet::new();
+        let started = Instant::now();
         load.spawn(async move {
             let mut users = JoinSet::new();
             for number in 0.. {
@@ -122,7 +125,8 @@ impl Model {
                 if due > Instant::now() {
                     tokio::time::sleep_until(due).await;
                 }
-                let (model, (shard, version)) = (model.clone(), user(number));
+                let model = model.clone();
+                let (shard, version) = user(number);
                 let flow = Flow::new(&version.to_be_bytes(), &number.to_be_bytes());
                 users.spawn(async move { model.behind_backlog(model.pair(name, shard, flow)).await });
                 while users.try_join_next().is_some() {}
@@ -292,7 +296,8 @@ async fn storm_sheds_listings_and_delays_no_higher_priority() {
 async fn no_ticket_is_issued_while_pairings_in_progress_are_refused() {
     // The first load outlasts the longest wait, and the second overflows the queue.
     for (calls, refused_after) in [(500, PROTECTED_WAIT_MAX), (PROTECTED_QUEUED_MAX + 500, Duration::ZERO)] {
-        let (gate, mut load) = (Arc::new(Gate::new(&Config::default(), Clock::tokio())), JoinSet::new());
+        let gate = Arc::new(Gate::new(&Config::default(), Clock::tokio()));
+        let mut load = JoinSet::new();
         for _ in 0..calls {
             let gate = gate.clone();
             load.spawn(async move {
@@ -310,7 +315,8 @@ async fn no_ticket_is_issued_while_pairings_in_progress_are_refused() {
 
 #[tokio::test(start_paused = true)]
 async fn short_deadline_of_a_pairing_in_progress_stops_no_ticket() {
-    let (gate, mut permits) = (Gate::new(&Config::default(), Clock::tokio()), Vec::new());
+    let gate = Gate::new(&Config::default(), Clock::tokio());
+    let mut permits = Vec::new();
     for _ in 0..2 * CONCURRENCY_INITIAL.max(IN_PROGRESS_CONCURRENCY_MIN) {
         permits.push(gate.enter(call(0, Priority::InProgress)).await.unwrap());
     }
@@ -323,7 +329,8 @@ async fn short_deadline_of_a_pairing_in_progress_stops_no_ticket() {
 
 #[tokio::test(start_paused = true)]
 async fn cancelled_and_forgotten_calls_free_their_places() {
-    let (gate, mut permits) = (Gate::new(&Config::default(), Clock::tokio()), Vec::new());
+    let gate = Gate::new(&Config::default(), Clock::tokio());
+    let mut permits = Vec::new();
     for _ in 0..LISTINGS_MAX {
         permits.push(gate.enter(call(0, Priority::Listing)).await.unwrap());
     }

@@ -41,7 +41,8 @@ fn kind(kind: &Kind) -> (&'static str, Value) {
             ("session.linked", json!({ "session": it.session.as_ref().map(session), "approver": approver }))
         }
         Kind::SessionEnded(it) => {
-            let (session, actor) = (it.session.as_ref().map(session), it.actor.as_ref().map(actor));
+            let session = it.session.as_ref().map(session);
+            let actor = it.actor.as_ref().map(actor);
             ("session.ended", json!({ "session": session, "reason": it.reason().as_str_name(), "actor": actor }))
         }
         Kind::PrimaryReplaced(primary) => ("primary.replaced", json!({ "session": session(primary) })),
@@ -113,7 +114,8 @@ mod tests {
     #[test]
     fn envelope_has_the_id_and_the_time() {
         let gap = Event { id: "evt_1".into(), ..kindred_wire::convert::events::gap(GapReason::RolledBack, &[], 1_123) };
-        let (timestamp, data) = ("1970-01-01T00:00:01.123Z", json!({ "reason": "rolled_back" }));
+        let timestamp = "1970-01-01T00:00:01.123Z";
+        let data = json!({ "reason": "rolled_back" });
         assert_eq!(
             event(&gap),
             Some(json!({ "id": "evt_1", "type": "events.gap", "timestamp": timestamp, "data": data }))

@@ -163,7 +163,8 @@ async fn discard(mut response: Response) {
 
 /// The innermost cause, which is the one that an operator can act on.
 fn describe(error: reqwest::Error) -> String {
-    let (step, error) = (if error.is_connect() { "cannot connect" } else { "HTTP client error" }, error.without_url());
+    let step = if error.is_connect() { "cannot connect" } else { "HTTP client error" };
+    let error = error.without_url();
     let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source());
     let cause = causes.last().map(ToString::to_string).unwrap_or_default();
     let advice = TLS_ADVICE.into_iter().find(|(name, _)| cause.contains(*name)).map_or("", |(_, advice)| advice);

@@ -112,7 +112,8 @@ mod tests {
 
     #[test]
     fn a_revocation_stops_the_acknowledgements_of_its_shard() {
-        let (feed, alive) = (&mut Feed::default(), || Event::Alive(edge::Alive::default()));
+        let feed = &mut Feed::default();
+        let alive = || Event::Alive(edge::Alive::default());
         assert_eq!((apply(feed, 1, Some(5), alive()), feed.needs_acknowledgement()), ((0, Some(5)), false));
         let ended = Event::Ended(edge::Ended { revocations: revocations(1), ..Default::default() });
         assert_eq!((apply(feed, 1, Some(6), ended), feed.needs_acknowledgement()), ((1, None), true));

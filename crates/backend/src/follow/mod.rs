@@ -58,20 +58,24 @@ pub(crate) async fn start(
     request: pb::FollowRequest,
     closing: CancellationToken,
 ) -> Result<BoxStream<'static, Vec<Value>>, Failure> {
-    let (actor, mut progress) = (Actor::reading(backend), resume(cluster, request.cursor())?);
+    let actor = Actor::reading(backend);
+    let mut progress = resume(cluster, request.cursor())?;
     let first = match progress.key_version {
         0 => Some(newer_keys(cluster, &actor, &mut progress).await.ok_or_else(no_keys)?),
         _ => None,
     };
     let (requests, receiver) = mpsc::unbounded_channel();
-    let (positions, gateway) = (progress.positions(), progress.subscriber.clone().into());
+    let positions = progress.positions();
+    let gateway = progress.subscriber.clone().into();
     let follow = edge::Follow { shards: Vec::new(), after: positions.clone(), gateway };
     for message in [Message::Follow(follow), Message::Applied(edge::Applied { positions })] {
         let _ = requests.send(edge::WatchRequest { message: Some(message) });
     }
     let request = actor.request(UnboundedReceiverStream::new(receiver));
     let replies = Some(reply(RevocationsClient::new(cluster.channel()).watch(request).await)?);
-    let (cluster, feed, started) = (cluster.clone(), Feed::new(progress), Instant::now());
+    let cluster = cluster.clone();
+    let feed = Feed::new(progress);
+    let started = Instant::now();
     let checkpoint_at = started + CHECKPOINT_INTERVAL;
     let follower = Follower { cluster, actor, feed, replies, requests, started, checkpoint_at, closing };
     let rest = stream::unfold(Some(follower), |follower| async {
@@ -137,7 +141,8 @@ impl Follower {
             lines.extend(newer_keys(&self.cluster, &self.actor, &mut self.feed.progress).await);
         }
         lines.push(self.feed.progress.checkpoint(self.cluster.env.clock.wall_ms()));
-        let (now, earliest_end) = (Instant::now(), self.started + CHECKPOINT_INTERVAL);
+        let now = Instant::now();
+        let earliest_end = self.started + CHECKPOINT_INTERVAL;
         self.checkpoint_at = if now < earliest_end { earliest_end } else { now + CHECKPOINT_INTERVAL };
         lines
     }

@@ -54,7 +54,8 @@ const CALLS: [(&str, &str, Call); 8] = [
 
 /// Ignores the content type, because `curl -d` sends that of a form. A browser cannot forge a call without the key.
 pub(crate) async fn respond(api: &BackendApi, request: Request, closing: CancellationToken) -> Response {
-    let (path, verb) = (request.uri().path(), request.method());
+    let path = request.uri().path();
+    let verb = request.method();
     if path == openapi::PATH {
         return match *verb {
             Method::GET | Method::HEAD => ([(CONTENT_TYPE, JSON)], openapi::DOCUMENT.as_str()).into_response(),
@@ -105,7 +106,8 @@ async fn run(
     body: &[u8],
     closing: CancellationToken,
 ) -> Result<Response, Failure> {
-    let (accounts, message) = (&api.accounts, &format!("{method}Request"));
+    let accounts = &api.accounts;
+    let message = &format!("{method}Request");
     let reply = match call {
         Call::ListSessions => json!(accounts.list_sessions(backend, decode(message, body)?).await?),
         Call::SignOut => json!(accounts.sign_out(backend, decode(message, body)?).await?),
@@ -162,7 +164,8 @@ fn status_of(reason: Reason) -> StatusCode {
 }
 
 fn error(status: StatusCode, failure: &Failure) -> Response {
-    let (reason, delay_ms) = (failure.reason.name(), failure.retry_after_ms);
+    let reason = failure.reason.name();
+    let delay_ms = failure.retry_after_ms;
     let mut body = json!({ "reason": reason, "message": failure.message(), "retryable": delay_ms.is_some() });
     if let Some(delay_ms) = delay_ms {
         body["retry_after_ms"] = delay_ms.into();

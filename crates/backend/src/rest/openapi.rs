@@ -81,12 +81,15 @@ fn object<const N: usize>(fields: [(&str, Value); N]) -> Value {
 }
 
 fn error() -> Value {
-    let (text, flag, number) = (|| of_type("string"), of_type("boolean"), of_type("integer"));
+    let text = || of_type("string");
+    let flag = of_type("boolean");
+    let number = of_type("integer");
     object([("reason", text()), ("message", text()), ("retryable", flag), ("retry_after_ms?", number)])
 }
 
 fn event() -> Value {
-    let (text, number) = (|| of_type("string"), || of_type("integer"));
+    let text = || of_type("string");
+    let number = || of_type("integer");
     let data = object([("account?", text()), ("sequence?", number()), ("set_version?", number())]);
     let time = json!({ "type": "string", "format": "date-time" });
     let mut event = object([("id", text()), ("type", text()), ("timestamp", time), ("data", data)]);
@@ -100,7 +103,9 @@ fn events_line() -> Value {
 }
 
 fn follow_line() -> Value {
-    let (text, number, kind) = (|| of_type("string"), || of_type("integer"), |name| ("type", json!({ "const": name })));
+    let text = || of_type("string");
+    let number = || of_type("integer");
+    let kind = |name| ("type", json!({ "const": name }));
     let revocation = object([("id", text()), ("reason", text()), ("keep_ms", number())]);
     let notice = object([("id", text()), ("keep_ms", number())]);
     let sync = object([("oldest_age_ms", number()), ("newest_age_ms", number())]);

@@ -44,7 +44,8 @@ pub(super) fn decode<T: DeserializeOwned>(name: &str, body: &[u8]) -> Result<T, 
     }
     object.values_mut().for_each(normalize_integer);
     for field in fields {
-        let (name, value) = (field.name(), object.get(field.name()).unwrap_or(&Value::Null));
+        let name = field.name();
+        let value = object.get(field.name()).unwrap_or(&Value::Null);
         let (is_valid, expected) = match field.r#type() {
             Type::Bool => (value.is_boolean(), "true or false"),
             Type::Uint64 => (value.is_u64(), "an integer that is not negative"),

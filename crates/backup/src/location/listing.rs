@@ -142,7 +142,10 @@ impl Location {
     pub fn prune(&self, newest: &Name, keep: usize, key: &BackupKey) -> Result<Pruned, Error> {
         let is_older = |name: &Name| name.cluster == newest.cluster && name < newest;
         let is_abandoned = |name: &Name| is_older(name) && name.time_ms + UNFINISHED_KEPT_MS <= newest.time_ms;
-        let (listing, mut kept, mut pruned, mut failure) = (self.list()?, 1, Pruned::default(), None);
+        let listing = self.list()?;
+        let mut kept = 1;
+        let mut pruned = Pruned::default();
+        let mut failure = None;
         let check = |backup| self.manifest(backup, key)?.map_or(Ok(()), |manifest| listing.check_parts(&manifest));
         let delete_parts = |name| listing.parts_of(name).try_for_each(|(part, _)| self.delete_part(part));
         let backups = listing.backups.iter().rev().map(|backup| (backup.name, Some(backup)));
@@ -173,7 +176,8 @@ impl Location {
     /// Durably records that a restore is about to use `incarnation`. Fails if another one recorded it first.
     pub fn reserve(&self, cluster: ClusterId, incarnation: u64) -> Result<(), Error> {
         let marker = Marker::Reserved { cluster, incarnation };
-        let (path, text) = (self.path(&marker), PutPayload::from(MARKER_TEXT));
+        let path = self.path(&marker);
+        let text = PutPayload::from(MARKER_TEXT);
         let create = |store: &dyn ObjectStore| {
             self.runtime.block_on(store.put_opts(&path, text.clone(), PutMode::Create.into()))
         };

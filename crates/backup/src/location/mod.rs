@@ -58,7 +58,8 @@ impl Location {
         // The worker keeps connections alive between calls.
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         let credentials_url = settings.variables.get("AWS_CONTAINER_CREDENTIALS_FULL_URI");
-        let (credentials_url, is_remote) = (credentials_url.map(|url| url.trim().to_owned()), text.contains("://"));
+        let credentials_url = credentials_url.map(|url| url.trim().to_owned());
+        let is_remote = text.contains("://");
         Ok(Self { text: text.to_owned(), store, with_checksums, credentials_url, prefix, is_remote, runtime })
     }
 

@@ -78,7 +78,8 @@ impl Upload<'_> {
                 "a file in S3 has at most {bytes_max} bytes; save with --per-shard, or to a directory"
             )));
         }
-        let (location, part) = (self.location, Bytes::from(std::mem::take(&mut self.part)));
+        let location = self.location;
+        let part = Bytes::from(std::mem::take(&mut self.part));
         let is_first = self.bytes == part.len() as u64;
         let sent = location.call(Action::Write, self.multipart.put_part(part.clone().into()));
         match (sent, &location.with_checksums) {

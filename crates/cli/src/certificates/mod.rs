@@ -101,7 +101,8 @@ fn parse_host(text: &str) -> Result<SanType, String> {
 }
 
 pub fn run(args: &Args) -> anyhow::Result<()> {
-    let (out, is_flat) = (args.out.display(), args.layout == Layout::Flat);
+    let out = args.out.display();
+    let is_flat = args.layout == Layout::Flat;
     let subjects = match (is_flat, args.nodes.is_empty()) {
         (true, true) => return Err(Exit::usage("--layout flat needs --nodes")),
         (true, false) => flat_subjects(&args.out, &args.trust_domain, &args.nodes)?,
@@ -166,7 +167,8 @@ fn kubernetes_subjects(dir: &Path, trust_domain: &str) -> anyhow::Result<Vec<Sub
 fn issue_all(dir: &Path, subjects: &[Subject], hosts: &[SanType], env: &Env) -> anyhow::Result<()> {
     let now = i64::try_from(env.clock.wall_ms() / 1_000)?;
     let now = OffsetDateTime::from_unix_timestamp(now)?;
-    let (issuer, authority) = (load_or_create_authority(dir, now)?, pem(dir, AUTHORITY));
+    let issuer = load_or_create_authority(dir, now)?;
+    let authority = pem(dir, AUTHORITY);
     for subject in subjects {
         if subject.files.trust != authority {
             let text = crate::text_file::read_lossy(&authority).with_context(|| authority.display().to_string())?;
@@ -251,7 +253,8 @@ mod tests {
     fn authority_key_is_reused_however_it_was_saved() {
         let dir = tempfile::tempdir().unwrap();
         let load = || load_or_create_authority(dir.path(), OffsetDateTime::UNIX_EPOCH);
-        let (path, text) = (key(dir.path(), AUTHORITY), load().unwrap().key().serialize_pem());
+        let path = key(dir.path(), AUTHORITY);
+        let text = load().unwrap().key().serialize_pem();
         for bytes in crate::text_file::saved_forms(&text) {
             std::fs::write(&path, bytes).unwrap();
             assert_eq!(load().unwrap().key().serialize_pem(), text);

@@ -36,7 +36,8 @@ impl SelfSigned {
     /// issues a new one.
     pub fn load_or_issue(dir: &Path, address: IpAddr, wall_ms: u64) -> anyhow::Result<Self> {
         let now = OffsetDateTime::from_unix_timestamp(i64::try_from(wall_ms / 1_000)?)?;
-        let (certificate, key) = (dir.join("certificate.pem"), dir.join("key.pem"));
+        let certificate = dir.join("certificate.pem");
+        let key = dir.join("key.pem");
         let der = match load(&certificate, &key, address, now) {
             Some(der) => der,
             None => issue(&certificate, &key, address, now)?,

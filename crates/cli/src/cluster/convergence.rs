@@ -74,8 +74,10 @@ impl BalanceWatch {
 
     /// Waits until exactly `nodes` nodes are members and nothing is left to move. The error says what was left.
     pub async fn wait(&mut self, nodes: usize, timeout: Duration) -> anyhow::Result<Convergence> {
-        let (started, mut result) = (Instant::now(), Convergence::default());
-        let (mut left, mut balanced_since) = ("no node returned the topology".to_owned(), None);
+        let started = Instant::now();
+        let mut result = Convergence::default();
+        let mut left = "no node returned the topology".to_owned();
+        let mut balanced_since = None;
         loop {
             let reply = timeout_at(started + timeout, self.operator.topology()).await;
             match reply {
@@ -130,8 +132,8 @@ fn remaining_work(topology: &GetTopologyReply, nodes: usize) -> Option<String> {
     }
     let voters = usize::from(VOTERS_DEFAULT);
     for shard in &topology.shards {
-        let (expected, present) =
-            (if shard.kind() == ShardKind::Metadata { nodes } else { voters }, shard.members.len());
+        let expected = if shard.kind() == ShardKind::Metadata { nodes } else { voters };
+        let present = shard.members.len();
         let reachable = shard.members.iter().filter(|member| member.is_heard).count();
         let count = (present != expected || reachable != expected)
             .then(|| format!("{present} replicas, of which {reachable} are reachable; expected {expected}"));
@@ -171,7 +173,8 @@ mod tests {
             wanted: members.chars().take(3).map(String::from).collect(),
             ..Default::default()
         };
-        let (nodes, shards) = (nodes.chars().map(node).collect(), (1..).zip(shards).map(shard).collect());
+        let nodes = nodes.chars().map(node).collect();
+        let shards = (1..).zip(shards).map(shard).collect();
         GetTopologyReply { nodes, shards, ..Default::default() }
     }
 

@@ -199,7 +199,8 @@ impl Cluster {
         let net = crate::connect::net(secrets.tls.as_deref(), Role::Gateway.name())?;
         let keeps_format = options.backend.is_some() && backend::is_from_earlier_release(&root)?;
         let app = options.backend.as_ref().map(|backend| backend.write(&root)).transpose()?;
-        let (members, (backend, webhooks)) = (layout.nodes(), app.unwrap_or_default());
+        let members = layout.nodes();
+        let (backend, webhooks) = app.unwrap_or_default();
         let listens = options.topology.listen_addresses(members.len())?;
         let initial = members.iter().zip(&listens).take(layout.started());
         let peers: BTreeMap<_, _> = initial.map(|((name, _), listen)| (name.clone(), listen.node.clone())).collect();

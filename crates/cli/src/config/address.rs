@@ -72,7 +72,8 @@ fn is_host_name(host: &str) -> bool {
 /// Checks that the listeners can be bound together. A port that is in use is only a warning, because a configuration is
 /// often checked while its node runs.
 pub(super) fn check_listeners(listen: &Listen) -> anyhow::Result<Vec<String>> {
-    let (mut bound, mut warnings) = (Vec::<(&str, SocketAddr)>::new(), Vec::new());
+    let mut bound = Vec::<(&str, SocketAddr)>::new();
+    let mut warnings = Vec::new();
     'listeners: for (key, text) in listen.enabled() {
         let candidates = text.to_socket_addrs().with_context(|| format!("{key} `{text}` cannot be resolved"))?;
         let mut problem = "has no IP address".to_owned();
@@ -112,7 +113,8 @@ fn try_bind(address: SocketAddr) -> io::Result<()> {
 fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
     // `[::]` includes the IPv4 addresses, but `0.0.0.0` includes no IPv6 address.
     let covers = |a: IpAddr, b: IpAddr| a == b || (a.is_unspecified() && (a.is_ipv6() || b.is_ipv4()));
-    let (a_ip, b_ip) = (a.ip().to_canonical(), b.ip().to_canonical());
+    let a_ip = a.ip().to_canonical();
+    let b_ip = b.ip().to_canonical();
     a.port() != 0 && a.port() == b.port() && (covers(a_ip, b_ip) || covers(b_ip, a_ip))
 }
 
@@ -141,7 +143,8 @@ mod tests {
             ("0.0.0.0:1", "0.0.0.0:2", false),
             ("0.0.0.0:0", "0.0.0.0:0", false),
         ] {
-            let (a, b) = (a.parse().unwrap(), b.parse().unwrap());
+            let a = a.parse().unwrap();
+            let b = b.parse().unwrap();
             assert_eq!((overlap(a, b), overlap(b, a)), (expected, expected), "{a} {b}");
         }
     }

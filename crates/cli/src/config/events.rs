@@ -57,7 +57,8 @@ pub struct Webhook {
 /// Hides the URL's credentials and query from `kindred config show`.
 fn without_secrets<S: Serializer>(url: &str, serializer: S) -> Result<S::Ok, S::Error> {
     let scheme = ["https://", "http://"].into_iter().find(|scheme| url.starts_with(scheme)).unwrap_or_default();
-    let (start, end) = (url.rfind('@').unwrap_or(scheme.len()), url.find('?').unwrap_or(url.len()));
+    let start = url.rfind('@').unwrap_or(scheme.len());
+    let end = url.find('?').unwrap_or(url.len());
     let hidden = |is_present, text| if is_present { text } else { "" };
     // An unescaped `?` in a password or `@` in a query leaves nothing that is known to be public.
     let public = url.get(start..end).unwrap_or_default();

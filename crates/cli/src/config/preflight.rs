@@ -63,7 +63,8 @@ impl Config {
             Some(_) => "node.address".to_owned(),
             None => format!("cluster.peers.{}", self.node.name),
         };
-        let (own, listen) = (Address::check(&key, own_text)?, Address::check("listen.node", &self.listen.node)?);
+        let own = Address::check(&key, own_text)?;
+        let listen = Address::check("listen.node", &self.listen.node)?;
         let others: Vec<_> = self.other_peers().filter_map(|(_, text)| Address::parse(text)).collect();
         let advice = "use the address at which they reach this node";
         if own.is_wildcard() && others.iter().any(|peer| peer.is_other_machine()) {
@@ -106,7 +107,8 @@ impl Config {
 
     fn key_warnings(&self, keks: &KekFile, env: &Env) -> Vec<String> {
         let mut warnings = Vec::new();
-        let (file, is_alone) = (self.cluster.key_encryption_key.display(), self.other_peers().next().is_none());
+        let file = self.cluster.key_encryption_key.display();
+        let is_alone = self.other_peers().next().is_none();
         for region in self.cluster.regions.iter().filter(|region| is_alone || **region == self.node.region) {
             if !keks.regions().contains(&region.as_str()) {
                 warnings.push(format!(
@@ -167,7 +169,8 @@ impl Config {
     }
 
     fn other_warnings(&self) -> impl Iterator<Item = String> {
-        let (limits, peers) = (&self.limits, self.other_peers().count() as u64);
+        let limits = &self.limits;
+        let peers = self.other_peers().count() as u64;
         let data_dir = self.node.data_dir.to_string_lossy();
         let issuer = self.tokens.issuer.as_deref().and_then(|issuer| issuer.strip_prefix("https://"));
         let is_host = |text: &str| Address::parse(text).or(Address::parse(&format!("{text}:1"))).is_some();

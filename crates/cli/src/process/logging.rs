@@ -83,7 +83,8 @@ pub(super) fn log_panic(panic: &PanicHookInfo<'_>) -> bool {
     if QUEUE.get().is_none() {
         return false;
     }
-    let (thread, backtrace) = (std::thread::current(), Backtrace::capture());
+    let thread = std::thread::current();
+    let backtrace = Backtrace::capture();
     let frames = if backtrace.status() == BacktraceStatus::Captured { format!("\n{backtrace}") } else { String::new() };
     log_fatal(&format!("thread '{}' {panic}{frames}", thread.name().unwrap_or("unnamed")));
     true

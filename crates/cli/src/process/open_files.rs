@@ -76,7 +76,8 @@ mod tests {
     #[test]
     fn the_largest_limits_are_lowered_first() {
         let lowered = |open_files_max| {
-            let (mut large, mut small) = (4_000, 200);
+            let mut large = 4_000;
+            let mut small = 200;
             let warning = lower(&mut [("large", &mut large), ("small", &mut small)], 600, open_files_max);
             (large, small, warning.is_some())
         };

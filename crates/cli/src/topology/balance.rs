@@ -114,7 +114,8 @@ pub fn copying_to(shard: &ShardStanding) -> BTreeSet<&str> {
 
 /// Describes the next step from the shard's members to its assignment; `None` if they match.
 pub(super) fn next_step(shard: &ShardStanding, assignment: &ShardAssignment) -> Option<String> {
-    let (copying, nodes) = (copying_to(shard), assigned(assignment));
+    let copying = copying_to(shard);
+    let nodes = assigned(assignment);
     let voters: BTreeSet<_> = assignment.voters.iter().map(String::as_str).collect();
     let surplus = shard.members.iter().map(|member| member.node.as_str()).filter(|node| !nodes.contains(node));
     let surplus: BTreeSet<_> = surplus.collect();

@@ -57,7 +57,8 @@ pub fn voters_required(shard: &ShardStanding, topology: &GetTopologyReply) -> u3
 
 /// Formats a short list: `node a`, or `shards 1, 100 and 98 more`.
 pub fn named(noun: &str, names: &[impl std::fmt::Display]) -> String {
-    let (mut rest, mut list) = (names.iter(), String::new());
+    let mut rest = names.iter();
+    let mut list = String::new();
     while list.len() < NAMES_CHARS_MAX
         && let Some(name) = rest.next()
     {
@@ -115,7 +116,8 @@ pub fn voters(shard: &ShardStanding) -> String {
 /// Whether the shard has a quorum, and how many of its voters are reachable.
 pub fn quorum(shard: &ShardStanding) -> String {
     let voters = || shard.members.iter().filter(|member| member.votes);
-    let (reachable, all) = (voters().filter(|member| member.is_heard).count(), voters().count());
+    let reachable = voters().filter(|member| member.is_heard).count();
+    let all = voters().count();
     format!("{} ({reachable}/{all})", if has_leader(shard) { "yes" } else { "no" })
 }
 

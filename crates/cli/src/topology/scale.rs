@@ -112,7 +112,8 @@ impl Plan {
             candidates.copied().partition(|node| can_take_vote(node, shard));
         let missing: Vec<_> = missing.iter().map(|node| &node.name).collect();
         let members = || shard.members.iter().filter(|member| remaining.iter().any(|node| node.name == member.node));
-        let (id, needed) = (shard.shard, voters_required(shard, topology));
+        let id = shard.shard;
+        let needed = voters_required(shard, topology);
         let loses_voter = shard.members.iter().any(|member| member.votes && self.decommission.contains(&member.node));
         let cause = if reachable.len() < needed as usize {
             format!("shard {id} needs {needed} voters, but would have only {} reachable", reachable.len())

@@ -22,7 +22,8 @@ impl Tolerance {
         let healthy = voters().filter(|member| member.is_heard && member.behind <= VOTER_LAG_MAX);
         let node = |name: &str| topology.nodes.iter().find(|node| node.name == name).cloned().unwrap_or_default();
         let healthy: Vec<_> = healthy.map(|member| (node(&member.node), !member.lacks_keys)).collect();
-        let (quorum, majority) = (!shard.leader.is_empty(), voters().count() / 2 + 1);
+        let quorum = !shard.leader.is_empty();
+        let majority = voters().count() / 2 + 1;
         // Besides a majority, a voter that has the region's keys must remain to lead.
         let may_lead = healthy.iter().filter(|(_, has_keys)| *has_keys).count();
         let spare = if quorum { healthy.len().saturating_sub(majority).min(may_lead.saturating_sub(1)) } else { 0 };
@@ -76,7 +77,9 @@ mod tests {
         let (nodes, members) = (0..)
             .zip(voters.split(' '))
             .map(|(n, site)| {
-                let (name, is_heard, (region, zone)) = (format!("n{n}"), site == site.to_lowercase(), site.split_at(1));
+                let name = format!("n{n}");
+                let is_heard = site == site.to_lowercase();
+                let (region, zone) = site.split_at(1);
                 let node =
                     NodeStanding { name: name.clone(), region: region.into(), zone: zone.into(), ..Default::default() };
                 (

@@ -223,7 +223,8 @@ impl View {
 
     /// Applies a `ListSessions` reply with [`Self::replace`].
     pub fn list(&mut self, list: &pb::ListSessionsReply) -> Result<(), ChainError> {
-        let (sessions, set_digest) = (list.sessions.clone(), list.set_digest.clone());
+        let sessions = list.sessions.clone();
+        let set_digest = list.set_digest.clone();
         self.replace(&pb::Snapshot { sessions, set_version: list.set_version, set_digest })
     }
 
@@ -256,8 +257,8 @@ impl View {
     /// Replaces the view without verification, for use after a person has reviewed the differences. Fails only if the
     /// snapshot cannot be decoded.
     pub fn adopt(&mut self, snapshot: &pb::Snapshot) -> Decoded<()> {
-        let (digest, sessions) =
-            (convert::digest(&snapshot.set_digest, "set_digest")?, seqs_by_id(&snapshot.sessions)?);
+        let digest = convert::digest(&snapshot.set_digest, "set_digest")?;
+        let sessions = seqs_by_id(&snapshot.sessions)?;
         (self.version, self.digest, self.sessions) = (snapshot.set_version, digest, sessions);
         Ok(())
     }

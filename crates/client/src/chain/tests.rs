@@ -21,7 +21,8 @@ fn tombstone(n: u8) -> pb::Tombstone {
 
 /// Builds a correctly chained change for each `(added, ended)` pair.
 fn history(steps: &[(&[u8], &[u8])]) -> Vec<pb::SetChange> {
-    let (mut digest, mut changes) = (set_digest::empty(&ann()), Vec::new());
+    let mut digest = set_digest::empty(&ann());
+    let mut changes = Vec::new();
     for ((added, ended), version) in steps.iter().zip(1..) {
         let mut change = pb::SetChange {
             version,
@@ -81,7 +82,8 @@ fn tampered_change_is_rejected() {
         ("digest", |c| c.digest = raw(&[9; 32])),
     ];
     for (what, tamper) in tampers {
-        let (mut changes, mut local) = (four_changes(), view(1));
+        let mut changes = four_changes();
+        let mut local = view(1);
         tamper(&mut changes[2]);
         let error = local.advance(&changes[1..]).unwrap_err();
         assert!(matches!(error, ChainError::OtherDigest { version: 3, .. }), "{what}: {error}");
@@ -103,7 +105,8 @@ fn gap_repeat_and_empty_change_are_rejected() {
 #[test]
 fn valid_chain_with_inconsistent_sessions_is_rejected() {
     // The digests are correct, but a change ends an unknown session or adds a known one.
-    let (absent, twice) = (history(&[(&[1], &[]), (&[], &[7])]), history(&[(&[1], &[]), (&[1], &[])]));
+    let absent = history(&[(&[1], &[]), (&[], &[7])]);
+    let twice = history(&[(&[1], &[]), (&[1], &[])]);
     for (changes, session) in [(absent, 7), (twice, 1)] {
         let error = View::empty(&ann()).advance(&changes).unwrap_err();
         assert_eq!(error, ChainError::OtherSessions { version: 2, session: SessionId([session; 16]) });

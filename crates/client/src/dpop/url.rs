@@ -103,7 +103,8 @@ fn normalize_path(rest: &str) -> String {
 /// spelling, because `/` and `%2F` name different resources.
 fn normalize_escapes(path: &str) -> String {
     let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
-    let (mut normal, mut rest) = (String::with_capacity(path.len()), path.as_bytes());
+    let mut normal = String::with_capacity(path.len());
+    let mut rest = path.as_bytes();
     while let [first, tail @ ..] = rest {
         let escaped = match rest {
             [b'%', high, low, ..] => digit(*high).zip(digit(*low)).map(|(high, low)| high * 16 + low),

@@ -120,7 +120,8 @@ struct OpenConnection {
 impl Connections {
     pub(crate) fn new(name: Option<String>, env: &Env) -> Self {
         let name = name.unwrap_or_else(|| format!("gateway-{}", hex(&env.random::<8>())));
-        let (next_local_id, registrations) = (AtomicU64::new(0), Semaphore::new(CONCURRENT_REGISTRATIONS));
+        let next_local_id = AtomicU64::new(0);
+        let registrations = Semaphore::new(CONCURRENT_REGISTRATIONS);
         Self { name, env: env.clone(), next_local_id, registrations, entries: Mutex::default() }
     }
 
@@ -137,14 +138,16 @@ impl Connections {
     ) -> Result<Connection, Error> {
         // The semaphore is never closed.
         let _permit = self.registrations.acquire().await.ok();
-        let (request, local_id) = (RequestId(self.env.random()), self.next_local_id.fetch_add(1, Ordering::Relaxed));
+        let request = RequestId(self.env.random());
+        let local_id = self.next_local_id.fetch_add(1, Ordering::Relaxed);
         let number = client.acquire_connection(token, &self.name, continues, request).await?.number;
         Ok(self.track(session, number, local_id))
     }
 
     /// Tracks a connection and closes the older one if the session already has one here.
     pub(super) fn track(self: &Arc<Self>, session: &Session, number: u64, local_id: u64) -> Connection {
-        let (account, (sender, closed)) = (session.account.clone(), watch::channel(None));
+        let account = session.account.clone();
+        let (sender, closed) = watch::channel(None);
         let takeover = CloseReason::Replaced { gateway: self.name.clone(), since_wall_ms: self.env.clock.wall_ms() };
         let mut entries = self.entries();
         // Replies may arrive out of connection-number order.

@@ -26,7 +26,8 @@ fn fuzzed_state_file() {
     let new_state = || GatewayState::new(env::real(), 86_400_000, 1_000);
     let original = new_state();
     original.apply_keys(key_set(1, &[("eu", 1)]));
-    let (session, reason) = (SessionId([2; 16]), EndReason::SelfLogout);
+    let session = SessionId([2; 16]);
+    let reason = EndReason::SelfLogout;
     let sessions = vec![EndedSession { session, seq: 3, reason, log_index: 40, keep_ms: 3_600_000 }];
     let event = FeedEvent::Ended { shard: SHARD, sessions, position: Position::default() };
     original.apply_event(event, &BTreeMap::from([(SHARD, Position::default())]), &BTreeSet::from([SHARD]));
@@ -49,7 +50,8 @@ fn fuzzed_key_set() {
     let current = Keys::default().next(key_set(3, &[("eu", 1)])).unwrap();
     fuzz::run(2, vec![key_set(4, &[("eu", 1)]).encode_to_vec()], 3_000, |bytes| {
         let Ok(reply) = GetKeysReply::decode(bytes) else { return };
-        let (version, is_other) = (reply.version, !current.is_same_cluster(&reply));
+        let version = reply.version;
+        let is_other = !current.is_same_cluster(&reply);
         if let Some(next) = bounded(bytes, || current.next(reply)) {
             assert!(next.set.version == version && (is_other || version > 3), "{:?}", next.reply);
         }

@@ -150,7 +150,8 @@ impl Gateway {
         }
         let options = Arc::new(options);
         let connections = Arc::new(Connections::new(options.name.clone(), env));
-        let (mut tasks, critical) = (JoinSet::new(), CriticalTasks::default());
+        let mut tasks = JoinSet::new();
+        let critical = CriticalTasks::default();
         let takeovers = connections::poll_takeovers(connections.clone(), client.clone());
         let keys = refresh_keys(state.clone(), connections.clone(), client.clone().with_retry_policy(KEY_RETRY_POLICY));
         let revocations = follow_revocations(state.clone(), connections.clone(), client.clone());
@@ -158,7 +159,8 @@ impl Gateway {
         tasks.spawn(critical.guard("key refresh", keys));
         tasks.spawn(critical.guard("revocation feed", revocations));
         tasks.spawn(critical.guard("state file writer", save_periodically(state.clone(), options.clone())));
-        let (client, confirms) = (client.clone(), Arc::new(Semaphore::new(CONFIRMS_MAX)));
+        let client = client.clone();
+        let confirms = Arc::new(Semaphore::new(CONFIRMS_MAX));
         Ok(Self { state, client, options, confirms, connections, critical, _tasks: Arc::new(tasks) })
     }
 
@@ -274,7 +276,8 @@ impl Gateway {
 /// Converts a tombstone to a [`SignedOut`]; `None` unless it belongs to session `id`.
 fn tombstone(received: Option<&pb::Tombstone>, id: &SessionId) -> Option<SignedOut> {
     let record = received?.session.as_ref().filter(|record| record.session == id.as_bytes())?;
-    let (reason, log_index) = (received?.reason(), received?.log_index);
+    let reason = received?.reason();
+    let log_index = received?.log_index;
     Some(SignedOut { session: *id, seq: record.seq, reason, log_index })
 }
 
@@ -324,7 +327,8 @@ async fn refresh_keys(state: Arc<GatewayState>, connections: Arc<Connections>, c
 
 async fn follow_revocations(state: Arc<GatewayState>, connections: Arc<Connections>, client: Client) {
     let after = state.revoked().positions.clone();
-    let (mut feed, mut replay) = (Feed::follow(&client, after), RevocationReplay::default());
+    let mut feed = Feed::follow(&client, after);
+    let mut replay = RevocationReplay::default();
     loop {
         let event = tokio::select! {
             biased;

@@ -57,8 +57,8 @@ mod tests {
     #[test]
     fn removal_keeps_other_sessions_bits() {
         // All these hashes map to the same word.
-        let (filter, all) =
-            (RevocationFilter::default(), (0..256).map(|n| 7 << 46 | n << 30).collect::<Vec<SessionHash>>());
+        let filter = RevocationFilter::default();
+        let all = (0..256).map(|n| 7 << 46 | n << 30).collect::<Vec<SessionHash>>();
         all.iter().for_each(|hash| filter.add(*hash));
         for removed in 0..all.len() {
             assert!(all[removed..].iter().all(|hash| filter.may_contain(*hash)));

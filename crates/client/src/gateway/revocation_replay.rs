@@ -47,8 +47,10 @@ impl RevocationReplay {
         let Some(position) = position else { return };
         let in_snapshot = self.snapshots.remove(shard).unwrap_or_default();
         if position.incarnation > before.incarnation {
-            let (shard, incarnation) = (*shard, position.incarnation);
-            let (state, client) = (state.clone(), client.clone());
+            let shard = *shard;
+            let incarnation = position.incarnation;
+            let state = state.clone();
+            let client = client.clone();
             state.update_revocations(|revoked, _| _ = revoked.replay_positions.entry(shard).or_insert(before));
             self.in_flight.push(Box::pin(async move {
                 let lost = lost_revocations(&state, shard, incarnation, &in_snapshot).await;
@@ -72,7 +74,8 @@ async fn lost_revocations(
     incarnation: u64,
     in_snapshot: &BTreeSet<SessionId>,
 ) -> Vec<EndedSession> {
-    let (mut lost, shards) = (Vec::new(), state.revoked().shards().clone());
+    let mut lost = Vec::new();
+    let shards = state.revoked().shards().clone();
     // A disaster recovery may undo a shard's creation, which returns its accounts to their previous shard.
     let belongs_to_shard = |at: u32| at == shard || !shards.contains_key(&at);
     for slice in 0..SLICES {

@@ -164,8 +164,8 @@ impl RevocationSet {
                 self.suspended.remove(&(hash, session, shard));
                 continue;
             }
-            let (since_ms, until_ms) =
-                (now_ms.saturating_sub_unsigned(since_ms), now_ms.saturating_add_unsigned(keep_ms));
+            let since_ms = now_ms.saturating_sub_unsigned(since_ms);
+            let until_ms = now_ms.saturating_add_unsigned(keep_ms);
             self.suspended.insert((hash, session, shard), Suspension { since_ms, until_ms });
             self.filter.add(hash);
         }
@@ -176,7 +176,8 @@ impl RevocationSet {
         let past = |ms: i64| u64::try_from(ms).unwrap_or_default();
         self.suspended.iter().map(move |((_, session, shard), suspension)| {
             let Suspension { since_ms, until_ms } = *suspension;
-            let (since_ms, keep_ms) = (past(now_ms.saturating_sub(since_ms)), past(until_ms.saturating_sub(now_ms)));
+            let since_ms = past(now_ms.saturating_sub(since_ms));
+            let keep_ms = past(until_ms.saturating_sub(now_ms));
             (*shard, SuspendedSession { session: *session, since_ms, keep_ms })
         })
     }

@@ -110,7 +110,8 @@ impl GatewayState {
             Err(TokenError::Key) => return Err(self.unknown_key()),
             Err(problem) => return Err(Verdict::Malformed(problem)),
         };
-        let (session, expires_s) = (verified.claims.session, verified.claims.expires_s);
+        let session = verified.claims.session;
+        let expires_s = verified.claims.expires_s;
         // A token with its claims in a nonstandard order hashes to the wrong bucket, so it is not cached.
         let own_hash = session_hash(&session);
         if let (Some(signer), Some(subject)) = (keys.number(&verified.kid), verified.subject)
@@ -138,8 +139,8 @@ impl GatewayState {
     fn verdict(&self, session: Session, hash: SessionHash) -> Verdict {
         let window_start_ms = self.window_start_ms();
         // Load these before the revocation lookup, so that they never cover revocations that the lookup missed.
-        let (last_contact_ms, complete_ms) =
-            (self.last_contact_ms.load(Ordering::Acquire), self.complete_ms.load(Ordering::Acquire));
+        let last_contact_ms = self.last_contact_ms.load(Ordering::Acquire);
+        let complete_ms = self.complete_ms.load(Ordering::Acquire);
         if let Some(denied) = self.denied_at(hash, &session.id) {
             return denied;
         }
@@ -203,7 +204,8 @@ impl GatewayState {
 
     /// Whether the key set is at least as new as the latest that a heartbeat announced.
     pub(crate) fn has_latest_keys(&self) -> bool {
-        let (version, announced) = (self.keys.load().set.version, self.announced_key_version.load(Ordering::Relaxed));
+        let version = self.keys.load().set.version;
+        let announced = self.announced_key_version.load(Ordering::Relaxed);
         announced == 0 || (is_same_instance(version, announced) && version >= announced)
     }
 

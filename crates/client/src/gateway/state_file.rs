@@ -54,7 +54,9 @@ struct StoredShard {
 
 /// Writes the state to a temporary file and renames it into place. Blocking.
 pub(crate) fn write(state: &GatewayState, path: &Path) -> io::Result<()> {
-    let (keys, wall_ms, clock_ahead_ms) = (Some(state.keys().reply.clone()), state.wall_ms(), state.clock_ahead_ms());
+    let keys = Some(state.keys().reply.clone());
+    let wall_ms = state.wall_ms();
+    let clock_ahead_ms = state.clock_ahead_ms();
     let stored = StateFile { wall_ms, keys, shards: shards(state), clock_ahead_ms }.encode_to_vec();
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".new");

@@ -127,7 +127,8 @@ pub(super) fn new_state(fake: &FakeEnv) -> GatewayState {
 pub(super) fn key_set(version: u64, keys: &[(&str, u8)]) -> GetKeysReply {
     let keys = keys.iter().map(|(region, secret)| {
         let id = Signer::new(&[*secret; 32]).id();
-        let (region, public_key) = ((*region).to_owned(), raw(id.as_bytes()));
+        let region = (*region).to_owned();
+        let public_key = raw(id.as_bytes());
         SigningKey { kid: kid(&region, &id), region, public_key, ..SigningKey::default() }
     });
     GetKeysReply { version, keys: keys.collect(), issuer: ISSUER.to_owned() }
@@ -138,7 +139,8 @@ fn alive(shard: u32, age_ms: u64) -> FeedEvent {
 }
 
 fn ended(session: u8) -> EndedSession {
-    let (session, reason) = (SessionId([session; 16]), EndReason::SelfLogout);
+    let session = SessionId([session; 16]);
+    let reason = EndReason::SelfLogout;
     EndedSession { session, seq: 3, reason, log_index: 40, keep_ms: 49 * HOUR_MS }
 }
 
@@ -327,7 +329,8 @@ fn only_revoked_sessions_are_signed_out_in_any_event_order() {
         state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
         (state >> 16) % below
     };
-    let (fixture, mut revoked) = (Fixture::new(), BTreeSet::new());
+    let fixture = Fixture::new();
+    let mut revoked = BTreeSet::new();
     let snapshot = |position| FeedEvent::Snapshot { shard: SHARD, sessions: Vec::new(), position };
     let tokens: Vec<_> = (0..32).map(token).collect();
     for _ in 0..2_000 {
@@ -374,7 +377,8 @@ fn keys_of_another_instance_replace_the_current_ones_at_any_version() {
     let fixture = Fixture::new();
     let mut previous = token(1);
     for (instance, secret) in [(9, 5), (3, 6), (0, 7)] {
-        let (key_set_version, next) = (Instance(instance).key_set_version(1), signed(&claims(1), ISSUER, secret));
+        let key_set_version = Instance(instance).key_set_version(1);
+        let next = signed(&claims(1), ISSUER, secret);
         fixture.receive(FeedEvent::Alive { shard: SHARD, age_ms: 0, key_set_version });
         fixture.assert_verdict(&next, "Undetermined");
         fixture.receive_keys(key_set_version, &[("eu", secret)]);
@@ -387,7 +391,8 @@ fn keys_of_another_instance_replace_the_current_ones_at_any_version() {
 #[test]
 fn retired_key_only_makes_its_tokens_stale() {
     let fixture = Fixture::new();
-    let (old, kept) = (token(1), signed(&Claims { region: "us".into(), ..claims(2) }, ISSUER, 2));
+    let old = token(1);
+    let kept = signed(&Claims { region: "us".into(), ..claims(2) }, ISSUER, 2);
     fixture.assert_verdict(&old, "Valid");
     fixture.assert_verdict(&kept, "Valid");
     fixture.receive_keys(2, &[("us", 2), ("eu", 4)]);

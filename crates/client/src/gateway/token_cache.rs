@@ -114,7 +114,8 @@ impl TokenCache {
     pub(crate) fn put(&self, key: CacheKey, cached: &CachedToken, now_s: u64) {
         let mut writer = self.writer.lock();
         let shift = self.shift.load(Ordering::Relaxed);
-        let ([low, high], session) = (halves(key.token_hash), halves(u128::from_be_bytes(cached.session.0)));
+        let [low, high] = halves(key.token_hash);
+        let session = halves(u128::from_be_bytes(cached.session.0));
         let line = self.choose_line(key.session_hash, shift, session, now_s);
         writer.occupied += usize::from(!is_occupied(line));
         let signer_word = u64::from(cached.signer) << 32 | u64::from(cached.subject.pack());
@@ -135,7 +136,8 @@ impl TokenCache {
         writer.to_rehash = at;
         let line = &self.lines()[at];
         let [_, words @ ..] = line.each_ref().map(|word| word.load(Ordering::Relaxed));
-        let (hash, session) = (words[SESSION_HASH - 1], [words[SESSION - 1], words[SESSION]]);
+        let hash = words[SESSION_HASH - 1];
+        let session = [words[SESSION - 1], words[SESSION]];
         let from = self.bucket(hash, shift);
         if !is_occupied(line) || (from..from + PROBE_LINES).contains(&at) {
             return;

@@ -107,7 +107,8 @@ impl Vectors {
         set_clocks(DAY_MS);
         let freshness = Freshness::SharedNonce(NonceKey::from_secret(&unhex(&self.nonce_key).unwrap()).unwrap());
         let options = dpop::Options { required: case.require_dpop, freshness, ..dpop::Options::default() };
-        let (state, verifier) = (new_state(&fake), Verifier::new(&env(&fake), options));
+        let state = new_state(&fake);
+        let verifier = Verifier::new(&env(&fake), options);
         set_clocks(case.sync_age_ms);
         self.synchronize(&state);
         set_clocks(0);

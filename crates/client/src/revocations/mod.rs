@@ -102,7 +102,8 @@ pub type Ended = EndedSession;
 
 impl EndedSession {
     pub(crate) fn decode(record: &pb::Revocation) -> Option<Self> {
-        let (session, reason) = (SessionId::from_slice(&record.session)?, record.reason());
+        let session = SessionId::from_slice(&record.session)?;
+        let reason = record.reason();
         Some(Self { session, seq: record.seq, reason, log_index: record.log_index, keep_ms: record.keep_ms })
     }
 }
@@ -126,7 +127,8 @@ pub type Suspended = SuspendedSession;
 impl SuspendedSession {
     /// Decodes a notice that was issued `passed_ms` ago.
     pub(crate) fn decode(notice: &pb::SuspensionNotice, passed_ms: u64) -> Option<Self> {
-        let (session, keep_ms) = (SessionId::from_slice(&notice.session)?, notice.keep_ms.saturating_sub(passed_ms));
+        let session = SessionId::from_slice(&notice.session)?;
+        let keep_ms = notice.keep_ms.saturating_sub(passed_ms);
         Some(Self { session, since_ms: notice.since_ms.saturating_add(passed_ms), keep_ms })
     }
 }
@@ -262,7 +264,8 @@ impl Feed {
                 self.stream.insert(opened)
             }
         };
-        let (mut message, empty_at) = (pin!(stream.message()), &mut self.empty_at);
+        let mut message = pin!(stream.message());
+        let empty_at = &mut self.empty_at;
         let next = poll_fn(|context| {
             let polled = message.as_mut().poll(context);
             if polled.is_pending() {
@@ -286,7 +289,8 @@ impl Feed {
                 return Err(invalid_message("number"));
             }
         }
-        let (shard, at) = (reply.shard, self.positions.get(&reply.shard).copied());
+        let shard = reply.shard;
+        let at = self.positions.get(&reply.shard).copied();
         if !reply.gateway.is_empty() {
             (self.gateway, self.shards) = (reply.gateway, reply.shards.into_iter().collect());
         }

@@ -43,7 +43,8 @@ async fn fuzzed_message_is_rejected_or_advances_the_position() {
 fn ended(number: u64, previous: u64, log_index: u64) -> pb::WatchReply {
     let revocation = pb::Revocation { session: vec![7; 16].into(), log_index, ..pb::Revocation::default() };
     let reported = pb::Ended { previous: Some(at(previous)), revocations: vec![revocation], ..pb::Ended::default() };
-    let (position, event) = (Some(at(log_index)), Some(Event::Ended(reported)));
+    let position = Some(at(log_index));
+    let event = Some(Event::Ended(reported));
     pb::WatchReply { shard: SHARD, position, event, number, ..pb::WatchReply::default() }
 }
 

@@ -23,7 +23,9 @@ impl Client {
         &self,
         call: C,
     ) -> impl Fn(RpcChannel, Req) -> F + use<Req, F, C> {
-        let (confirmed, login_age_ms, app) = (self.confirmed_incident, self.login_age_ms, self.app.clone());
+        let confirmed = self.confirmed_incident;
+        let login_age_ms = self.login_age_ms;
+        let app = self.app.clone();
         move |channel, message| {
             let mut request = Request::new(message);
             if let Some(id) = confirmed {

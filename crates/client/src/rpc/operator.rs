@@ -88,7 +88,8 @@ impl Operator<'_> {
 
     /// Ends the waiting period of a recovery. Returns false if that recovery is not pending.
     pub async fn approve_recovery(&self, recovery: &AccountRecoveryId) -> Result<bool, Error> {
-        let ((account, request_id), recovery) = (self.ids(), raw(recovery.as_bytes()));
+        let (account, request_id) = self.ids();
+        let recovery = raw(recovery.as_bytes());
         let message = account::ApproveRecoveryRequest { account, request_id, recovery, ..Default::default() };
         Ok(self.client.call(message, async |c, r| LifecycleClient::new(c).approve_recovery(r).await).await?.approved)
     }

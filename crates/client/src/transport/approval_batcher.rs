@@ -146,7 +146,8 @@ impl SharedStream {
         if state.is_closed {
             return Err(pending);
         }
-        let ((request, caller), number) = (*pending, state.callers.len());
+        let (request, caller) = *pending;
+        let number = state.callers.len();
         state.queue.push_back((number as u64, request));
         state.callers.push(Some(caller));
         state.unanswered += 1;
@@ -197,7 +198,8 @@ impl SharedStream {
     /// Takes as many queued approvals as fit in one message; `None` if there are none.
     fn next_batch(&self) -> Option<pb::ApproveStreamRequest> {
         let mut state = self.lock();
-        let (mut approvals, mut bytes) = (Vec::new(), 0);
+        let mut approvals = Vec::new();
+        let mut bytes = 0;
         while let Some((number, request)) = state.queue.pop_front() {
             bytes += request.encoded_len() + OVERHEAD_BYTES;
             if approvals.len() == APPROVALS_MAX || bytes > REQUEST_BYTES_MAX {

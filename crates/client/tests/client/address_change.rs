@@ -36,7 +36,8 @@ struct Machine {
 
 impl Machine {
     fn start(number: u64) -> (Self, watch::Sender<()>) {
-        let ((listener, incoming), (plug, power)) = (mpsc::unbounded_channel(), watch::channel(()));
+        let (listener, incoming) = mpsc::unbounded_channel();
+        let (plug, power) = watch::channel(());
         let connections = UnboundedReceiverStream::new(incoming).map(Ok::<_, io::Error>);
         let node = tonic::transport::Server::builder().add_service(KeysServer::new(Node(number)));
         tokio::spawn(node.serve_with_incoming(connections));
@@ -53,7 +54,8 @@ impl Net for FakeDns {
         let machine = self.0.lock().clone();
         Box::pin(async move {
             let Some(Machine { listener, mut power }) = machine else { return pending().await };
-            let ((near, mut line), (mut socket, far)) = (duplex(1 << 16), duplex(1 << 16));
+            let (near, mut line) = duplex(1 << 16);
+            let (mut socket, far) = duplex(1 << 16);
             tokio::spawn(async move {
                 tokio::select! {
                     _ = copy_bidirectional(&mut line, &mut socket) => {}

@@ -13,8 +13,10 @@ fn bytes<const N: usize>(random: &mut Random) -> [u8; N] {
 }
 
 fn payload(random: &mut Random) -> (Qr, String) {
-    let (reference, key) = (bytes::<REF_LEN>(random), bytes(random));
-    let (r, k) = (URL_SAFE_NO_PAD.encode(reference), URL_SAFE_NO_PAD.encode(key));
+    let reference = bytes::<REF_LEN>(random);
+    let key = bytes(random);
+    let r = URL_SAFE_NO_PAD.encode(reference);
+    let k = URL_SAFE_NO_PAD.encode(key);
     let qr = Qr { reference: reference.into(), device_key: PublicKey::ed25519(key), region: "eu-west.1".into() };
     (qr, format!("kindred://link/1?r={r}&k={k}&n={}&g=eu-west.1", URL_SAFE_NO_PAD.encode([0xFB; 24])))
 }
@@ -106,10 +108,12 @@ fn payload_is_found_in_the_fragment_of_an_https_link() {
 fn damaged_payload_never_names_another_ticket() {
     let mut random = Random::new(3);
     for _ in 0..fuzz::rounds(2_000) {
-        let ((qr, text), (_, other)) = (payload(&mut random), payload(&mut random));
+        let (qr, text) = payload(&mut random);
+        let (_, other) = payload(&mut random);
         let from = random.below(text.len());
         let to = from + 1 + random.below(text.len() - from);
-        let (cut, doubled) = (format!("{}{}", &text[..from], &text[to..]), format!("{}{}", &text[..to], &text[from..]));
+        let cut = format!("{}{}", &text[..from], &text[to..]);
+        let doubled = format!("{}{}", &text[..to], &text[from..]);
         for damaged in [cut, doubled] {
             if let Some(parsed) = Qr::parse(&mangle(&mut random, &damaged)) {
                 assert_eq!(parsed.ticket(), qr.ticket(), "{damaged}");

@@ -34,7 +34,8 @@ pub(super) fn href(account: &AccountId) -> String {
 }
 
 pub(super) async fn page(State(nodes): State<Arc<Nodes>>, uri: Uri) -> Page {
-    let (mut page, query) = (Page::new("Account lookup", &uri), Query::of(&uri));
+    let mut page = Page::new("Account lookup", &uri);
+    let query = Query::of(&uri);
     let [id, session] = ["id", "session"].map(|name| query.get(name).unwrap_or_default().to_owned());
     let fields = vec![
         Field { name: "id", label: "Account id", value: id.clone(), is_required: true },

@@ -61,7 +61,8 @@ fn figures(history: &Snapshot) -> Figures {
     let all = total(&history.segments);
     let of = |label, outcome: Outcome, noun| {
         let is_unusual = history.anomalies.iter().any(|anomaly| anomaly.outcome == outcome);
-        let (bad, total) = (outcome.count(&all), outcome.total(&all));
+        let bad = outcome.count(&all);
+        let total = outcome.total(&all);
         let note = format!("{} of {}", percent(bad, total), count(total, noun));
         Figure::new(label, &thousands(bad), &note, if is_unusual { Tone::Bad } else { Tone::Neutral })
     };

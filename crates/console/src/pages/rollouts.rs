@@ -64,7 +64,8 @@ pub(super) fn state(rollout: &Rollout) -> (Tone, &'static str) {
 }
 
 pub(super) fn rollout_section(rollout: &Rollout, progress: Option<&RolloutProgress>) -> Section {
-    let (plan, (tone, state)) = (rollout.plan.clone().unwrap_or_default(), state(rollout));
+    let plan = rollout.plan.clone().unwrap_or_default();
+    let (tone, state) = state(rollout);
     let mut section = Section::new(&format!("Rollout of policy v{}", version(rollout))).badge(tone, state);
     if let Some(last) = rollout.events.last().filter(|_| matches!(tone, Tone::Warning | Tone::Bad)) {
         let title = sentence(&format!("{} by {}", last.action, author(last)));
@@ -103,7 +104,8 @@ fn stage_row(rollout: &Rollout, index: u32, stage: &RolloutStage) -> [Cell; 6] {
         ("", max) => format!("versions up to {max}"),
         (min, max) => format!("versions {min} to {max}"),
     };
-    let (regions, platforms) = (stage.regions.join(", "), stage.platforms.join(", "));
+    let regions = stage.regions.join(", ");
+    let platforms = stage.platforms.join(", ");
     [
         Cell::name(index + 1),
         Cell::badge(tone, status),
@@ -120,7 +122,8 @@ fn with_progress(mut section: Section, progress: &RolloutProgress) -> Section {
         Bar::new(label, &percent(failures, attempts), share(failures, attempts), Tone::Bad).note(&note)
     };
     // Evidence multiplies, so progress towards the threshold is linear in its logarithm.
-    let (evidence, threshold) = (progress.e_value, progress.e_value_threshold);
+    let evidence = progress.e_value;
+    let threshold = progress.e_value_threshold;
     let reached = if threshold > 1.0 { evidence.max(1.0).ln() / threshold.ln() } else { 0.0 };
     let value = if evidence < 1e6 { format!("{evidence:.1}") } else { format!("{evidence:.1e}") };
     let guardrail = Bar::new("Guardrail", &format!("{value} of {threshold:.0}"), reached, Tone::Warning)
@@ -130,7 +133,8 @@ fn with_progress(mut section: Section, progress: &RolloutProgress) -> Section {
         arm("Control failure rate", progress.control_failures, progress.control_attempts),
     ];
     if progress.expected_refusals > 0 {
-        let (devices, limit) = (count(progress.expected_refusals, "device"), 100.0 * REFUSED_SHARE_MAX);
+        let devices = count(progress.expected_refusals, "device");
+        let limit = 100.0 * REFUSED_SHARE_MAX;
         let value = format!("{:.1}%", 100.0 * progress.refused_share);
         let bar = Bar::new("Expected refusals", &value, progress.refused_share, Tone::Warning);
         bars.push(bar.note(&format!("{devices} in the candidate cohort. The guardrail allows {limit:.0}%.")));

@@ -35,7 +35,8 @@ pub(super) fn events(period: &Range<u64>, anomalies: &[Anomaly], linking: &GetLi
         events.push((it.last_seen_ms, Tone::Neutral, "last seen", what, String::new()));
     }
     for incident in &linking.incidents {
-        let (id, place) = (incident.id, or(&incident.region, "the whole cluster"));
+        let id = incident.id;
+        let place = or(&incident.region, "the whole cluster");
         if let Some(it) = &incident.opened {
             let what = format!("Incident {id} was opened for {place} by {}", author(it));
             events.push((it.wall_ms, Tone::Warning, "incident", what, incident.message.clone()));

@@ -108,8 +108,10 @@ pub(crate) struct SmallFunnel {
 
 impl SmallFunnel {
     pub(crate) fn new(steps: &[FunnelStep]) -> Self {
-        let (top, width) = (FunnelStep::largest(steps), 1.0 / steps.len().max(1) as f64);
-        let (mut rects, mut words) = (Vec::new(), Vec::new());
+        let top = FunnelStep::largest(steps);
+        let width = 1.0 / steps.len().max(1) as f64;
+        let mut rects = Vec::new();
+        let mut words = Vec::new();
         for (index, &FunnelStep { name, passed, failed }) in steps.iter().enumerate() {
             let place = (index as f64 * width, width * 0.85);
             rects.push(Rect::column("track", place, 0.0, 1.0));

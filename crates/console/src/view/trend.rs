@@ -65,7 +65,8 @@ impl Trend {
             words.collect::<Vec<_>>().join(", ")
         };
         let column = |(index, point): (usize, &Interval)| {
-            let (place, mut base) = (((index as f64 + 0.1) * width, width * 0.8), 0.0);
+            let place = ((index as f64 + 0.1) * width, width * 0.8);
+            let mut base = 0.0;
             let rects = layers.iter().map(|layer| {
                 let height = share((layer.count)(point), top);
                 let rect = Rect::column(layer.class, place, base, height);

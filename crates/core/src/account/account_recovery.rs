@@ -91,7 +91,8 @@ impl Account {
         else {
             return AccountRecoveryStatus::Absent;
         };
-        let (has_objection, is_waiting) = (recovery.has_objection, now_ms < recovery.ready_at_ms);
+        let has_objection = recovery.has_objection;
+        let is_waiting = now_ms < recovery.ready_at_ms;
         mutant!(let has_objection = has_objection && !crate::mutants::account_recovery_ignores_objection());
         mutant!(let is_waiting = is_waiting && !crate::mutants::account_recovery_skips_wait());
         match linked {

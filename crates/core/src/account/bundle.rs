@@ -67,7 +67,9 @@ pub(crate) fn export_page(view: &dyn View, after: Option<&AccountId>, now_ms: u6
     for (id, deletion) in view.deletions(after, EXPORT_ACCOUNTS_MAX)? {
         stored.insert(id, Stored::Deleted(deletion));
     }
-    let (mut page, mut deleted, mut bytes) = (ExportPage::default(), Vec::new(), 0);
+    let mut page = ExportPage::default();
+    let mut deleted = Vec::new();
+    let mut bytes = 0;
     let idle_ms = Shard::of(view)?.idle_ms;
     for (id, stored) in stored.into_iter().take(EXPORT_ACCOUNTS_MAX) {
         let (bundle, list) = match stored {
@@ -239,7 +241,8 @@ impl Bundle {
     fn check_ended(&self) -> Result<(), &'static str> {
         let account = &self.account;
         let ended = self.tombstones.iter().map(|tombstone| &tombstone.session);
-        let (mut numbers, mut ids) = (BTreeSet::new(), BTreeSet::new());
+        let mut numbers = BTreeSet::new();
+        let mut ids = BTreeSet::new();
         for session in account.live_sessions().chain(ended) {
             let known = session.seq >= 1 && session.seq < account.next_session_seq;
             if !known || !numbers.insert(session.seq) || !ids.insert(session.id) {

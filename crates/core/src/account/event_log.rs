@@ -135,7 +135,8 @@ pub(crate) fn page(view: &dyn View, shard: &Shard, from: EventsFrom) -> Result<E
         EventsFrom::Since(wall_ms) if last.wall_ms < wall_ms => last.number,
         EventsFrom::Since(wall_ms) => last_before(view, wall_ms, last.number)?,
     };
-    let (mut batches, mut count) = (Vec::new(), 0);
+    let mut batches = Vec::new();
+    let mut count = 0;
     while after < last.number && count < EVENT_BATCH_MAX {
         let read = view.events(after, BATCHES_PER_READ)?;
         if read.is_empty() {
@@ -153,7 +154,8 @@ pub(crate) fn page(view: &dyn View, shard: &Shard, from: EventsFrom) -> Result<E
 
 /// Bisects for the number after which the retained batches are from `wall_ms` or later.
 fn last_before(view: &dyn View, wall_ms: u64, last: u64) -> Result<u64, ReadError> {
-    let (mut low, mut high) = (0, last);
+    let mut low = 0;
+    let mut high = last;
     while low < high {
         let middle = low + (high - low) / 2;
         match view.events(middle, 1)?.first() {

@@ -334,7 +334,8 @@ fn actor_kind(actor: Option<&Session>, target: Option<&Session>, now_ms: u64) ->
 pub fn suspend_command(account: &Account, session: &SessionId, proof: &DeviceProof, now_ms: u64) -> Option<Command> {
     let unlink = SignedUnlink::new(proof)?;
     let live = |id: &SessionId| account.sessions.iter().find(|session| session.id == *id);
-    let (actor, target) = (live(&unlink.signer)?, live(session)?);
+    let actor = live(&unlink.signer)?;
+    let target = live(session)?;
     // The home region would reject an older epoch too. A newer one may be current.
     if proof.account.as_ref() != Some(&account.id) || unlink.auth_epoch < account.auth_epoch {
         return None;

@@ -142,7 +142,8 @@ mod tests {
     #[test]
     fn voters_span_the_most_failure_domains() {
         for sites in clusters() {
-            let (mut regions, mut zones) = (BTreeSet::new(), BTreeSet::new());
+            let mut regions = BTreeSet::new();
+            let mut zones = BTreeSet::new();
             for site in sites.values() {
                 regions.insert(site.region);
                 zones.insert(site.clone());
@@ -177,7 +178,8 @@ mod tests {
                 let mut more = sites.clone();
                 more.insert("new".into(), site(zone_index));
                 for shard in SHARDS {
-                    let (before, after) = (chosen(&sites, shard, policy), chosen(&more, shard, policy));
+                    let before = chosen(&sites, shard, policy);
+                    let after = chosen(&more, shard, policy);
                     let added: Vec<_> = after.difference(&before).collect();
                     assert!(added.is_empty() || added == ["new"], "{sites:?} and {zone_index}: {before:?}, {after:?}");
                 }

@@ -93,14 +93,16 @@ mod tests {
 
     #[test]
     fn region_order_is_a_conflict() {
-        let (own, other) = (settings(["us", "eu"], ""), settings(["eu", "us"], ""));
+        let own = settings(["us", "eu"], "");
+        let other = settings(["eu", "us"], "");
         let message = own.conflict(&other).unwrap().describe("here", "on node a");
         assert_eq!(message, "cluster.regions is `us, eu` here but `eu, us` on node a");
     }
 
     #[test]
     fn changeable_setting_differs_without_a_conflict() {
-        let (own, other) = (settings(["eu", "us"], ""), settings(["eu", "us"], "https://a").with("later.key", 1));
+        let own = settings(["eu", "us"], "");
+        let other = settings(["eu", "us"], "https://a").with("later.key", 1);
         let messages: Vec<_> = own.differences(&other).map(|found| found.describe("here", "there")).collect();
         assert_eq!(messages, ["tokens.issuer is unset here but `https://a` there"]);
         assert_eq!(own.conflict(&other), None);

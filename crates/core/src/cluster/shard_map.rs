@@ -265,7 +265,8 @@ impl ShardMap {
         if self.is_metadata(from) || self.is_metadata(to) {
             return Err(ReshardError::MetadataShard);
         }
-        let ((home, slots), (other, _)) = (self.idle_shard(from)?, self.idle_shard(to)?);
+        let (home, slots) = self.idle_shard(from)?;
+        let (other, _) = self.idle_shard(to)?;
         if home != other || from == to {
             return Err(ReshardError::InvalidTarget);
         }

@@ -49,7 +49,8 @@ fn ed25519(signed: &[SignedMessage]) -> impl Iterator<Item = &SignedMessage> {
 /// Whether every Ed25519 signature is valid. The library follows ZIP 215, which accepts the points that
 /// [`is_strict_point`] rejects.
 fn verify_batch(signed: &[SignedMessage]) -> bool {
-    let (mut batch, mut seed) = (Verifier::new(), Vec::new());
+    let mut batch = Verifier::new();
+    let mut seed = Vec::new();
     for SignedMessage { key, message, signature } in ed25519(signed) {
         let parsed = ed25519_zebra::Signature::from_bytes(&signature.0);
         if !is_strict_point(&key.0) || !is_strict_point(parsed.r_bytes()) {
@@ -87,7 +88,8 @@ mod tests {
     use super::*;
 
     fn signed(by: u8, message: u8) -> SignedMessage {
-        let (key, message) = (SigningKey::from_bytes(&[by; 32]), vec![message; 200]);
+        let key = SigningKey::from_bytes(&[by; 32]);
+        let message = vec![message; 200];
         let signature = Signature(key.sign(&message).to_bytes());
         SignedMessage { key: PublicKey::ed25519(key.verifying_key().to_bytes()), message, signature }
     }
@@ -174,7 +176,8 @@ mod tests {
             let mut r = point.compress().0;
             r[31] ^= sign;
             // The key's owner signs with this R and a nonce of zero, which ZIP 215 accepts.
-            let (secret, mut item) = (SigningKey::from_bytes(&[2; 32]).to_scalar(), signed(2, 2));
+            let secret = SigningKey::from_bytes(&[2; 32]).to_scalar();
+            let mut item = signed(2, 2);
             let hash = Sha512::new().chain_update(r).chain_update(item.key.0).chain_update(&item.message).finalize();
             let s = Scalar::from_bytes_mod_order_wide(&hash.into()) * secret;
             item.signature.0.copy_from_slice(&[r, s.to_bytes()].concat());

@@ -197,7 +197,8 @@ impl Handoff {
         (manifest, timeouts): (Manifest, Timeouts),
         now_ms: u64,
     ) -> Self {
-        let (timeouts, liveness) = (timeouts.or_defaults(), Liveness { seen_ms: now_ms, has_responded: false });
+        let timeouts = timeouts.or_defaults();
+        let liveness = Liveness { seen_ms: now_ms, has_responded: false };
         Self {
             companion,
             source,

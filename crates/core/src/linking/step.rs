@@ -161,7 +161,8 @@ impl Linking {
     fn start(&mut self, plan: &Plan, now_ms: u64, event: Event) -> Checked {
         plan.validate()?;
         if let Some(other) = self.rollout() {
-            let (version, state) = (other.version(), other.state.name());
+            let version = other.version();
+            let state = other.state.name();
             let problem = format!("the rollout of policy {version} is {state}; let it complete or roll it back first");
             return Err(LinkingError::new("plan", problem));
         }
@@ -249,7 +250,8 @@ impl Linking {
         let has_room = self.open_incidents().count() < OPEN_INCIDENTS_MAX;
         require(has_room, "region", format!("{OPEN_INCIDENTS_MAX} incidents are open; close one first"))?;
         self.last_incident_id += 1;
-        let (id, message) = (self.last_incident_id, message.to_owned());
+        let id = self.last_incident_id;
+        let message = message.to_owned();
         self.incidents.push(Incident { id, region, message, tickets_per_second: rate, opened, closed: None });
         Ok(())
     }

@@ -215,7 +215,8 @@ mod tests {
     fn only_one_listed_mutant_can_be_enabled() {
         assert_eq!(choose("no-such-bug"), Err(Error::Unknown("no-such-bug".into())));
         assert!(ALL.iter().all(|mutant| !is(mutant)));
-        let (first, second) = (ALL[0], ALL[1]);
+        let first = ALL[0];
+        let second = ALL[1];
         assert_eq!((choose(first), choose(first)), (Ok(()), Ok(())));
         assert_eq!(choose(second), Err(Error::Chosen(first)));
         assert!(is(first) && !is(second));

@@ -91,7 +91,8 @@ pub(crate) fn refused_unlink_leaves_tombstone(
     target: &SharedSession,
 ) {
     if mutants::is("refused-unlink-leaves-tombstone") {
-        let (reason, by) = (EndReason::UserUnlinkedFromSibling, actor_of(&invocation.principal));
+        let reason = EndReason::UserUnlinkedFromSibling;
+        let by = actor_of(&invocation.principal);
         let tombstone = tx.new_tombstone(account, target.clone(), reason, by, invocation);
         tx.put(Key::Tombstone(account.id.clone(), target.id), Record::Tombstone(tombstone));
     }

@@ -313,7 +313,8 @@ fn signing_key(
     signer: Signer<'_>,
 ) -> Result<Result<PublicKey, Rejection>, ReadError> {
     let proof = submission.proof.as_ref();
-    let (proof_account, proof_session) = (proof.and_then(|p| p.account.as_ref()), proof.and_then(|p| p.session));
+    let proof_account = proof.and_then(|p| p.account.as_ref());
+    let proof_session = proof.and_then(|p| p.session);
     let scanner_key = |scan: &Scan| {
         if proof_account == Some(&scan.account) { Ok(scan.approver_key) } else { Err(Rejection::ProofInvalid) }
     };

@@ -102,7 +102,8 @@ pub(crate) fn of_ticket(before: &TicketState, ticket: &Ticket, now_ms: u64) -> i
         _ => None,
     };
     let since_open_ms = now_ms.saturating_sub(ticket.opened_at_ms);
-    let (was_scanned, was_approved) = (*before != S::Open, approval.is_some() || matches!(before, S::Approved { .. }));
+    let was_scanned = *before != S::Open;
+    let was_approved = approval.is_some() || matches!(before, S::Approved { .. });
     let ended = |reason| Some(TicketStep::Ended { reason, was_scanned, was_approved });
     let step = match &ticket.state {
         S::Open if ticket.version == 1 => Some(TicketStep::Opened { is_code: ticket.method != Method::Qr }),

@@ -43,7 +43,8 @@ fn differing_sessions<'a>(
     after: &'a Account,
     change: &SetChange,
 ) -> (SessionsById<'a>, SessionsById<'a>) {
-    let (mut old, mut new) = (SessionsById::new(), SessionsById::new());
+    let mut old = SessionsById::new();
+    let mut new = SessionsById::new();
     let mut rest = after.sessions.iter().peekable();
     for session in &before.sessions {
         while let Some(other) = rest.next_if(|other| other.seq < session.seq) {

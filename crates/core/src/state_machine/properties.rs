@@ -115,7 +115,6 @@ const BASE: usize = 4 * 1024;
 impl Command {
     /// The command's row of the table.
     #[rustfmt::skip]
-    #[allow(clippy::too_many_lines)] // one row per command
     pub fn properties(&self) -> Properties<'_> {
         use Signer as S;
         match self {
@@ -298,7 +297,8 @@ impl Command {
 
 #[rustfmt::skip]
 fn of_account_recovery<'a>(account: &'a AccountId, step: &'a AccountRecoveryStep) -> Properties<'a> {
-    let (new_primary, session) = (|key| Signer::NewPrimary(account, key), Signer::Session(account));
+    let new_primary = |key| Signer::NewPrimary(account, key);
+    let session = Signer::Session(account);
     match step {
         AccountRecoveryStep::Start { device_key: key, wait_ms: 0, .. }
         | AccountRecoveryStep::StartAfterLogin { device_key: key, .. } =>

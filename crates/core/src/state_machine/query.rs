@@ -478,7 +478,10 @@ pub(crate) fn revocations_after(view: &dyn View, after: u64) -> Result<Answer, R
         Some(Record::Shard(Shard { last_status_index, last_revoked, .. })) => (last_status_index, last_revoked),
         _ => (0, 0),
     };
-    let (mut at, mut found, mut sessions, mut limit) = (after, Vec::new(), 0, ENTRIES_READ_MIN);
+    let mut at = after;
+    let mut found = Vec::new();
+    let mut sessions = 0;
+    let mut limit = ENTRIES_READ_MIN;
     while at < last && sessions < REVOCATIONS_SEEN_MAX {
         let read = view.revoked(at, limit)?;
         let count: usize = read.iter().map(|(_, revoked)| revoked.count()).sum();

@@ -39,7 +39,8 @@ fn the_requesters_context_is_bounded() {
     let opened = |place: usize, origin: usize| {
         let mut open = open(1, 1);
         let Command::Open { context, .. } = &mut open.command else { panic!("expected Open") };
-        let (place, origin) = ("x".repeat(LABEL_BYTES_MAX + place), "x".repeat(ORIGIN_BYTES_MAX + origin));
+        let place = "x".repeat(LABEL_BYTES_MAX + place);
+        let origin = "x".repeat(ORIGIN_BYTES_MAX + origin);
         *context = Some(RequesterContext { network: Vec::new(), place, origin }.into());
         reply_name(&Shard::default().run(open))
     };

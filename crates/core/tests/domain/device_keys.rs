@@ -23,10 +23,8 @@ fn p256_signing_matches_rfc_6979() {
     let scalar = unhex("c9afa9d845ba75166b5c215767b1d6934e50c3db36e89b127b8a622b120f6721").unwrap();
     let key = SecretKey::new(KeyType::P256, &scalar.try_into().unwrap());
     assert_eq!(key.public_key().to_string(), "0360fed4ba255a9d31c961eb74c6356d68c049b8923b61fa6ce669622e60f29fb6");
-    let (r, s) = (
-        "efd48b2aacb6a8fd1140dd9cd45e81d69d2c877b56aaf991c34d0ea84eaf3716",
-        "f7cb1c942d657c41d436c7a1b6e29f65f3e900dbb9aff4064dc4ab2f843acda8",
-    );
+    let r = "efd48b2aacb6a8fd1140dd9cd45e81d69d2c877b56aaf991c34d0ea84eaf3716";
+    let s = "f7cb1c942d657c41d436c7a1b6e29f65f3e900dbb9aff4064dc4ab2f843acda8";
     assert_eq!(key.sign(b"sample").to_string(), format!("{r}{s}"));
     assert!(verify(&key.public_key(), b"sample", &key.sign(b"sample")));
 }
@@ -41,7 +39,8 @@ fn seeds_that_are_not_scalars_still_give_distinct_keys() {
 #[test]
 fn only_points_on_the_curve_in_two_encodings_are_keys() {
     let key = p256(1).public_key();
-    let (short, long) = (key.as_bytes(), key.uncompressed().unwrap());
+    let short = key.as_bytes();
+    let long = key.uncompressed().unwrap();
     assert_eq!([PublicKey::from_slice(short), PublicKey::from_slice(&long)], [Some(key); 2]);
     let tagged = |tag: u8, rest: &[u8]| [&[tag], rest].concat();
     let mut off_curve = long;
@@ -127,7 +126,8 @@ proptest! {
 
     #[test]
     fn a_changed_byte_never_gives_the_same_key_or_signature(seed: u8, at: prop::sample::Index, by in 1..=255_u8) {
-        let (key, signature) = (p256(seed).public_key(), p256(seed).sign(b"m"));
+        let key = p256(seed).public_key();
+        let signature = p256(seed).sign(b"m");
         let changed = |mut bytes: Vec<u8>| {
             *at.get_mut(&mut bytes) ^= by;
             bytes

@@ -28,7 +28,8 @@ impl Fixture {
         let (mut lost, id, primary) = Shard::with_account();
         let tablet = lost.linked(&id, &primary, 2);
         let before_loss = lost.clone();
-        let (laptop, guest) = (lost.linked(&id, &primary, 3), lost.linked(&id, &primary, 4));
+        let laptop = lost.linked(&id, &primary, 3);
+        let guest = lost.linked(&id, &primary, 4);
         let ended = [&tablet, &guest].map(|session| {
             let by = lost.principal(&id, &primary);
             let reply = lost.submit(by, unlink(&id, session.id));
@@ -102,7 +103,8 @@ fn lost_numbers_are_not_reissued() {
 #[test]
 fn lost_session_is_readmitted_once() {
     let mut fixture = Fixture::new();
-    let (lost_session, laptop) = (fixture.lost_session(&fixture.laptop), fixture.laptop.id);
+    let lost_session = fixture.lost_session(&fixture.laptop);
+    let laptop = fixture.laptop.id;
     let Ok(Outcome::Session(restored)) = fixture.readmit(lost_session.clone()) else { panic!("not readmitted") };
     assert_eq!((restored.id, restored.device_key, restored.role), (laptop, fixture.laptop.device_key, Role::Companion));
     assert!(
@@ -154,7 +156,8 @@ fn unlink_others_blocks_readmission() {
 
     let mut fixture = Fixture::new();
     let account = fixture.shard.account(&fixture.id);
-    let (keep, set_version) = (fixture.primary.id, account.set_version);
+    let keep = fixture.primary.id;
+    let set_version = account.set_version;
     let others = Command::UnlinkOthers { account: fixture.id.clone(), keep, set_version };
     fixture.shard.submit(session_principal(&account, &fixture.primary), others).unwrap();
     assert_eq!(fixture.shard.live(&fixture.id), [fixture.primary.id]);
@@ -244,7 +247,8 @@ fn replayed_revocations_are_applied_then_published() {
 fn replay_without_recovery_has_no_effect() {
     let (mut shard, id, primary) = Shard::with_account();
     let tablet = shard.linked(&id, &primary, 2);
-    let (session, reason) = (tablet.id, EndReason::AdminRevoked);
+    let session = tablet.id;
+    let reason = EndReason::AdminRevoked;
     let claimed = Stub { session, seq: 2, reason, log_index: 1, status_index: 0 };
     for step in [
         Repair::Record(vec![claimed]),
@@ -303,7 +307,8 @@ fn recovery_raises_counters_and_cancels_migration() {
 
 #[test]
 fn import_uses_the_current_incarnation() {
-    let (mut bundle, mut shard) = (Samples::new().bundle(), Shard::default());
+    let mut bundle = Samples::new().bundle();
+    let mut shard = Shard::default();
     shard.index = with_incarnation(0, 1);
     shard.skip_checks();
     bundle.account.home = OTHER_REGION;
@@ -334,7 +339,8 @@ fn readmitted_session_matches_its_token() {
 #[test]
 fn only_earlier_revocations_are_recorded() {
     let mut fixture = Fixture::new();
-    let (before, since) = (fixture.ended[0], Stub { log_index: fixture.shard.index, ..stub(9) });
+    let before = fixture.ended[0];
+    let since = Stub { log_index: fixture.shard.index, ..stub(9) };
     fixture.repair(Repair::Record(vec![before, since]));
     let due = [before, since].map(|stub| fixture.shard.due(&Timer::ForgottenRemoval(stub.session)));
     assert_eq!(due, [vec![fixture.shard.now() + REVOCATION_TTL_MS], vec![]]);

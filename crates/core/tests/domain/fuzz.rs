@@ -71,7 +71,8 @@ fn ids_accept_only_valid_lengths() {
 
 #[test]
 fn only_current_refs_are_accepted() {
-    let (key, ticket) = (TicketKey([0x44; 32]), TicketId([9; 16]));
+    let key = TicketKey([0x44; 32]);
+    let ticket = TicketId([9; 16]);
     let shown = [key.reference(&ticket, 3), key.reference(&ticket, 4)];
     fuzz::run(5, shown.to_vec(), 2_000, |bytes| {
         let is_shown = shown.iter().any(|reference| reference == bytes);

@@ -176,7 +176,8 @@ fn invalid_plan_names_its_field() {
 
 #[test]
 fn stage_selects_by_region_platform_and_version() {
-    let (min_app_version, max_app_version) = (Some("2.9".into()), Some("2.10".into()));
+    let min_app_version = Some("2.9".into());
+    let max_app_version = Some("2.10".into());
     let narrow =
         Stage { regions: vec![US], platforms: vec!["web".into()], min_app_version, max_app_version, ..stage(50) };
     let world = World::started(vec![narrow]);

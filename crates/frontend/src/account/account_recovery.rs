@@ -242,7 +242,8 @@ fn signed_by_new_key(
     device_key: &[u8],
 ) -> Result<(SignedRequest, AccountId, PublicKey), Failure> {
     let signed = SignedRequest::decode(proof)?;
-    let (account, device_key) = (signed.account()?, convert::device_key(device_key, "device_key")?);
+    let account = signed.account()?;
+    let device_key = convert::device_key(device_key, "device_key")?;
     if signed.proof.session.is_some() || signed.key != device_key {
         return Err(Failure::new(Reason::ProofInvalid));
     }
@@ -250,7 +251,8 @@ fn signed_by_new_key(
 }
 
 fn recovered(session: SessionId, auth_epoch: u64, home_region: &str) -> Progress {
-    let (session, home_region) = (convert::raw(session.as_bytes()), home_region.to_owned());
+    let session = convert::raw(session.as_bytes());
+    let home_region = home_region.to_owned();
     Progress::Recovered(pb::Recovered { session, auth_epoch, home_region })
 }
 

@@ -74,7 +74,8 @@ impl LifecycleService {
     ) -> NonceResult<pb::SignOutPrimaryReply> {
         let pb::SignOutPrimaryRequest { proof, end_companions, home_region, account, request_id, session } = request;
         let principal = RequestPrincipal::from_request(extensions, proof, &account, &request_id)?;
-        let (account, caller) = (principal.account(), principal.session());
+        let account = principal.account();
+        let caller = principal.session();
         let named = match (session.is_empty(), caller) {
             (true, _) => None,
             (false, None) => Some(convert::session_id(&session, "session")?),
@@ -93,8 +94,8 @@ impl LifecycleService {
         let advice = "only the primary can sign itself out with this call; a companion signs out with Session/Unlink";
         match self.submit(&principal, &self.router.region_name(home), command, advice).await? {
             (Outcome::EndedOthers { tombstones, set_version, auth_epoch }, committed) => {
-                let (tombstones, position) =
-                    (tombstones.iter().map(convert::tombstone).collect(), feed_position(&committed));
+                let tombstones = tombstones.iter().map(convert::tombstone).collect();
+                let position = feed_position(&committed);
                 Ok((pb::SignOutPrimaryReply { tombstones, set_version, auth_epoch, position }, committed.nonce))
             }
             _ => Err(unexpected()),

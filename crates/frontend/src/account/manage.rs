@@ -137,7 +137,8 @@ impl AccountManager {
         let command = Command::Delete { account: principal.account().clone(), set_version };
         match self.accounts.submit(principal.account(), &request.home_region, principal.submission(command)).await? {
             (Outcome::Deleted { stubs, set_version }, committed) => {
-                let (stubs, log_index) = (stubs.iter().map(convert::stub).collect(), committed.log_index);
+                let stubs = stubs.iter().map(convert::stub).collect();
+                let log_index = committed.log_index;
                 let position = feed_position(&committed);
                 Ok((account::DeleteReply { stubs, set_version, log_index, position }, committed.nonce))
             }
@@ -166,7 +167,8 @@ impl AccountManager {
         request: session::RotateDeviceKeyRequest,
     ) -> NonceResult<session::RotateDeviceKeyReply> {
         let signed = SignedRequest::decode(request.proof)?;
-        let (account, session) = (signed.account()?, signed.session()?);
+        let account = signed.account()?;
+        let session = signed.session()?;
         let device_key = convert::device_key(&request.device_key, "device_key")?;
         let possession = possession_proof(request.possession, &device_key)?;
         self.versions.check_new_key(&device_key).await?;
@@ -175,7 +177,8 @@ impl AccountManager {
         submission.possession = Some(possession);
         let result = self.accounts.submit(&account, &request.home_region, submission).await?;
         let (session, set_version, committed) = changed_session(result)?;
-        let (session, log_index) = (Some(session), committed.log_index);
+        let session = Some(session);
+        let log_index = committed.log_index;
         Ok((session::RotateDeviceKeyReply { session, log_index, set_version }, committed.nonce))
     }
 }

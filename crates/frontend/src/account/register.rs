@@ -145,7 +145,8 @@ impl Registrar {
             }
             DirectoryState::Claimed | DirectoryState::Home { .. } | DirectoryState::Deleted => {}
         }
-        let (hint, query) = (self.router.region_name(entry.home), Query::Account(account.clone()));
+        let hint = self.router.region_name(entry.home);
+        let query = Query::Account(account.clone());
         let (home, read) = self.accounts.query(account, &hint, query, Consistency::Linearizable).await?;
         match read.answer {
             Answer::Account(Some(found)) if found.sessions.iter().any(|s| s.device_key == *device_key) => {

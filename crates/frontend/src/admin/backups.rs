@@ -32,7 +32,8 @@ impl pb::backups_server::Backups for BackupsService {
     type TakeBackupStream = BackupMessages;
 
     async fn take_backup(&self, request: Request<pb::TakeBackupRequest>) -> Result<Response<BackupMessages>, Status> {
-        let (env, will_confirm) = (self.env.clone(), request.get_ref().will_confirm);
+        let env = self.env.clone();
+        let will_confirm = request.get_ref().will_confirm;
         let messages = self.node.backup().await?.inspect_ok(move |message| {
             if !will_confirm && matches!(message.part, Some(pb::take_backup_reply::Part::Trailer(_))) {
                 count_backup(&env);

@@ -121,7 +121,8 @@ impl Export {
     }
 
     fn empty_reply(&self) -> pb::ExportAccountsReply {
-        let (includes_deleted, instance) = (self.includes_deleted, self.router.shards().instance().0);
+        let includes_deleted = self.includes_deleted;
+        let instance = self.router.shards().instance().0;
         pb::ExportAccountsReply { includes_deleted, instance, ..pb::ExportAccountsReply::default() }
     }
 

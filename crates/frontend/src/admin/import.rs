@@ -55,7 +55,8 @@ impl Importer {
             self.versions.require_p256_if(true).await?;
             self.versions.require_enabled(Feature::P256Keys, "an account with a P-256 key").await?;
         }
-        let (account, claim) = (bundle.account.id.clone(), bundle.claim(&request, home));
+        let account = bundle.account.id.clone();
+        let claim = bundle.claim(&request, home);
         let (claim, home) = self.claim_for_import(&account, claim, home, request).await?;
         let command = Command::Install { bundle: Box::new(bundle), claim, home };
         let committed = self
@@ -99,7 +100,8 @@ impl Importer {
     pub(super) async fn import_deleted(&self, item: pb::ImportItem, operator: &str) -> Result<pb::Installed, Failure> {
         let request = convert::request_id(&item.request_id, "request_id")?;
         let bundle = item.account.as_ref().ok_or_else(|| invalid("account").expecting("an exported account"))?;
-        let (account, set_version) = (convert::account_id(&bundle.account, "account")?, bundle.set_version);
+        let account = convert::account_id(&bundle.account, "account")?;
+        let set_version = bundle.set_version;
         if !bundle.sessions.is_empty() {
             return Err(invalid("sessions").expecting("no live sessions in a deleted account"));
         }

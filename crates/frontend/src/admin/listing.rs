@@ -61,7 +61,8 @@ impl AccountsService {
     }
 
     async fn account_page(&self, request: pb::ListAccountsRequest) -> Result<pb::ListAccountsReply, Failure> {
-        let (prefix, after) = (optional_id(&request.prefix, "prefix")?, optional_id(&request.after, "after")?);
+        let prefix = optional_id(&request.prefix, "prefix")?;
+        let after = optional_id(&request.after, "after")?;
         let size = match usize::try_from(request.page_size) {
             Ok(0) => PAGE_SIZE_DEFAULT,
             Ok(size) if size <= ACCOUNTS_SCANNED_MAX => size,

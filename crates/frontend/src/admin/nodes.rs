@@ -82,7 +82,8 @@ impl NodeAdmin {
 
     /// Transfers a shard's leadership to the requested node. Refuses a node that is not eligible to lead the shard.
     pub(super) async fn request_leader_transfer(&self, request: pb::TransferLeaderRequest) -> Result<(), Failure> {
-        let (shard, node) = (self.known_shard(request.shard)?, valid_node_name(request.node, "node")?);
+        let shard = self.known_shard(request.shard)?;
+        let node = valid_node_name(request.node, "node")?;
         let unavailable = || Failure::new(Reason::ShardUnavailable);
         let status = self.router.shards().shard_status(shard).await.ok_or_else(unavailable)?;
         if status.leader == node {

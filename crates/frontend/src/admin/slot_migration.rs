@@ -35,7 +35,9 @@ impl SlotMigrations {
     }
 
     pub(super) async fn start(&self, request: pb::MoveSlotsRequest) -> Result<(), Failure> {
-        let (map, from, into) = (self.metadata.map().await?, ShardId(request.shard), ShardId(request.into));
+        let map = self.metadata.map().await?;
+        let from = ShardId(request.shard);
+        let into = ShardId(request.into);
         let changed = || invalid("map_epoch").with("why", "the shard map has changed; read the topology again");
         if request.map_epoch != map.epoch {
             let is_same_request = |transfer: SlotMigration| {

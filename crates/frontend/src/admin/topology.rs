@@ -34,7 +34,8 @@ impl Topology {
     }
 
     pub(super) async fn current(&self) -> Result<pb::GetTopologyReply, Failure> {
-        let (registry, map) = (self.metadata.registry().await?, self.metadata.map().await?);
+        let registry = self.metadata.registry().await?;
+        let map = self.metadata.map().await?;
         Ok(self.describe(&registry, &map, &BTreeMap::new()).await)
     }
 

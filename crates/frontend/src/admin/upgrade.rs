@@ -34,7 +34,8 @@ impl Upgrades {
 
     pub(super) async fn cluster_status(&self) -> Result<pb::GetClusterStatusReply, Failure> {
         let current = futures::future::try_join(self.metadata.registry(), self.metadata.map()).await.ok();
-        let (view, is_stale) = (self.router.shards().local_view(), current.is_none());
+        let view = self.router.shards().local_view();
+        let is_stale = current.is_none();
         let (registry, map) = current.unwrap_or_else(|| (Registry::clone(&view.registry), self.router.shards().map()));
         let is_pending = registry.cluster_version < ClusterVersion::LATEST;
         Ok(pb::GetClusterStatusReply {
@@ -50,7 +51,8 @@ impl Upgrades {
 
     /// Raises the cluster version to the latest that this build supports, and returns it.
     pub(super) async fn finalize(&self) -> Result<ClusterVersion, Failure> {
-        let (registry, version) = (self.metadata.registry().await?, ClusterVersion::LATEST);
+        let registry = self.metadata.registry().await?;
+        let version = ClusterVersion::LATEST;
         if registry.cluster_version >= version {
             return Ok(registry.cluster_version);
         }
@@ -104,7 +106,8 @@ fn check_members(registry: &Registry, view: &LocalView) -> Result<Settings, Vec<
     let registered = registry.nodes.iter().filter(|(_, record)| record.state != NodeState::Gone).map(|(name, _)| name);
     // A node can host replicas before it is registered.
     let members: BTreeSet<_> = registered.chain(view.members.values().flatten().map(|member| &member.node)).collect();
-    let (mut blockers, mut agreed) = (Vec::new(), None);
+    let mut blockers = Vec::new();
+    let mut agreed = None;
     for name in members {
         mutant! { if crate::mutants::ignores_old_build(view.nodes.get(name)) { continue } }
         match view.nodes.get(name) {
@@ -121,7 +124,8 @@ fn check_members(registry: &Registry, view: &LocalView) -> Result<Settings, Vec<
             )),
             Some(node) => {
                 let (first, settings) = agreed.get_or_insert_with(|| (name, node.settings.recorded()));
-                let (here, there) = (format!("on node {name}"), format!("on node {first}"));
+                let here = format!("on node {name}");
+                let there = format!("on node {first}");
                 blockers.extend(node.settings.differences(settings).map(|found| found.describe(&here, &there)));
             }
         }

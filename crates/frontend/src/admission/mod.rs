@@ -59,7 +59,8 @@ impl Controls {
     }
 
     async fn enter(&self, shard: ShardId, priority: Priority, flow: Flow) -> Result<Permit<'_>, Refusal> {
-        let (arrived, _gauges) = (Instant::now(), GaugeUpdate(self));
+        let arrived = Instant::now();
+        let _gauges = GaugeUpdate(self);
         let permit = self.gate.enter(Call { shard: shard.0, priority, flow, deadline: wait_deadline() }).await?;
         let register = || ::metrics::histogram!(metrics::ADMISSION_WAIT_SECONDS, "priority" => priority.name());
         self.waits[priority as usize].get_or_init(register).record(arrived.elapsed());

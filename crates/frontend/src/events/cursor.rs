@@ -40,7 +40,8 @@ pub(super) struct Cursor {
 
 impl Cursor {
     pub(super) fn at(since_ms: u64, shards: &dyn Shards) -> Self {
-        let (cluster, map) = (cluster_of(shards), shards.map());
+        let cluster = cluster_of(shards);
+        let map = shards.map();
         let first_new_shard = Some(map.bootstrapping().map_or(map.next_shard, |split| split.to).0);
         Self { cluster, since_ms, positions: BTreeMap::new(), first_new_shard }
     }
@@ -159,8 +160,8 @@ mod tests {
     fn check(cursor: &mut Cursor, chain: &[(u64, u64)], last: u64, expected: &str) {
         let at = |number| EventPosition { number, wall_ms: 10 * number };
         let batch = |&(previous, sequence): &(u64, u64)| {
-            let (account, kind) =
-                (AccountId::new(b"ann").unwrap(), EventKind::AccountDeleted(Actor::Operator("a".into())));
+            let account = AccountId::new(b"ann").unwrap();
+            let kind = EventKind::AccountDeleted(Actor::Operator("a".into()));
             let events = vec![AccountEvent { account, sequence, set_version: 0, kind }];
             EventBatch { position: at(sequence), previous: at(previous), events }
         };
@@ -208,7 +209,8 @@ mod tests {
     #[test]
     fn quiet_shard_that_lost_a_batch_is_told_from_one_that_lags() {
         let mut cursor = Cursor { positions: BTreeMap::from([(1, 7)]), ..Cursor::default() };
-        let (last, recovered) = (EventPosition { number: 6, wall_ms: 0 }, incarnation::with_incarnation(9, 1));
+        let last = EventPosition { number: 6, wall_ms: 0 };
+        let recovered = incarnation::with_incarnation(9, 1);
         let gaps = [9, recovered, recovered].map(|index| cursor.rewind(ShardId(1), last, index, 0).is_some());
         assert_eq!((gaps, cursor.next_read(ShardId(1))), ([false, true, false], EventsFrom::After(6)));
     }
@@ -239,7 +241,8 @@ mod tests {
 
         let removed_logs = vec![(ShardId(101), EventPosition::default()); REMOVED_LOGS_KEPT];
         for (disasters, expected) in [(0, ""), (1, "RolledBack@99")] {
-            let (epoch, removed_logs) = (incarnation::with_incarnation(9, disasters), removed_logs.clone());
+            let epoch = incarnation::with_incarnation(9, disasters);
+            let removed_logs = removed_logs.clone();
             cursor.positions.insert(10_001, 1);
             assert_eq!(describe(cursor.pass_removed(&ShardMap { epoch, removed_logs, ..map.clone() }, 99)), expected);
         }

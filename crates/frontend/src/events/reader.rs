@@ -114,10 +114,13 @@ impl EventReader {
     }
 
     fn read_after(&self, shard: ShardId, wait: impl Future<Output = ()> + Send + 'static) {
-        let (env, router, query) = (self.env.clone(), self.router.clone(), Query::Events(self.cursor.next_read(shard)));
+        let env = self.env.clone();
+        let router = self.router.clone();
+        let query = Query::Events(self.cursor.next_read(shard));
         self.reads.push(Box::pin(async move {
             wait.await;
-            let (changed, now_ms) = (router.shards().changed(shard, Aggregate::Events, STALE_MS), env.clock.wall_ms());
+            let changed = router.shards().changed(shard, Aggregate::Events, STALE_MS);
+            let now_ms = env.clock.wall_ms();
             let mut read = router.query(shard, query.clone(), Consistency::Local).await;
             if read.as_ref().is_ok_and(|read| read.age_ms > STALE_MS) {
                 read = router.query(shard, query, Consistency::Linearizable).await.or(read);

@@ -51,7 +51,8 @@ pub struct WebhookSender {
 
 impl WebhookSender {
     pub(crate) fn new(shared: &Subsystems) -> Self {
-        let (env, started_ms) = (shared.env.clone(), shared.env.clock.wall_ms());
+        let env = shared.env.clone();
+        let started_ms = shared.env.clock.wall_ms();
         Self { env, router: shared.router.clone(), metadata: shared.metadata.clone(), started_ms }
     }
 
@@ -78,7 +79,8 @@ impl WebhookSender {
 
     /// Sends from the stored cursor, until this node stops leading or something else changes the stored progress.
     async fn send(&self, endpoint: &dyn WebhookEndpoint, retention: Duration) -> Result<Infallible, Failure> {
-        let (name, clock) = (endpoint.name(), &self.env.clock);
+        let name = endpoint.name();
+        let clock = &self.env.clock;
         let stored = self.metadata.webhooks(Consistency::Linearizable).await?.remove(name).unwrap_or_default();
         let cursor = std::str::from_utf8(&stored.cursor).ok().and_then(Cursor::from_text);
         let cursor = cursor.unwrap_or_else(|| Cursor::at(self.started_ms, self.router.shards()));
@@ -86,7 +88,9 @@ impl WebhookSender {
         let retention_ms = u64::try_from(retention.as_millis()).unwrap_or(u64::MAX);
         let mut state =
             Delivery { name, queue: DeliveryQueue::default(), read: Arc::new(cursor), error: String::new() };
-        let (mut stored, mut attempts, mut tick) = (stored, FuturesUnordered::new(), interval(TICK));
+        let mut stored = stored;
+        let mut attempts = FuturesUnordered::new();
+        let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let due = state.queue.take_due(clock.monotonic_ms()).into_iter();
@@ -111,7 +115,8 @@ impl WebhookSender {
         if !self.is_sender() || latest.version > stored.version {
             return Err(Failure::new(Reason::SetVersionConflict));
         }
-        let (saved_wall_ms, first) = (self.env.clock.wall_ms(), state.queue.first());
+        let saved_wall_ms = self.env.clock.wall_ms();
+        let first = state.queue.first();
         report_lag(state.name, first.map_or(0, |(event, _)| saved_wall_ms.saturating_sub(event.wall_ms)));
         mutant!(let first = first.filter(|_| !crate::mutants::webhook_saves_unsent()));
         let (oldest_wall_ms, cursor) = first.map_or((0, &*state.read), |(event, resume)| (event.wall_ms, resume));
@@ -122,7 +127,9 @@ impl WebhookSender {
         {
             return Ok(stored);
         }
-        let (version, cursor, error) = (stored.version + 1, cursor.to_text().into_bytes(), state.error.clone());
+        let version = stored.version + 1;
+        let cursor = cursor.to_text().into_bytes();
+        let error = state.error.clone();
         let progress = WebhookProgress { version, cursor, saved_wall_ms, oldest_wall_ms, error };
         self.metadata.save_webhook(state.name, progress.clone()).await?;
         Ok(progress)

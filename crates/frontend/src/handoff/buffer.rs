@@ -183,7 +183,8 @@ mod tests {
 
     fn report(number: u32, chunks_acked: u32) -> Report {
         let account = AccountId::new(&number.to_be_bytes()).unwrap();
-        let (companion, companion_seen_ms) = (SessionId([1; 16]), Some(7));
+        let companion = SessionId([1; 16]);
+        let companion_seen_ms = Some(7);
         Report { account, companion, attempt: 1, chunks_sent: 0, chunks_acked, source_seen_ms: None, companion_seen_ms }
     }
 
@@ -219,7 +220,8 @@ mod tests {
         assert!(buffer.put(&report(0, 2), at(0)), "a handoff that has an entry needs no room");
         assert_eq!(acked(&buffer, 0).unwrap().len(), HANDOFF_REPORTS_MAX);
 
-        let (buffer, mut writes) = (ReportBuffer::default(), 0);
+        let buffer = ReportBuffer::default();
+        let mut writes = 0;
         buffer.put(&report(1, 1), at(0));
         while acked(&buffer, u64::MAX).is_some() {
             buffer.settle(&report(1, 1), false, 0);
@@ -230,7 +232,8 @@ mod tests {
 
     #[tokio::test]
     async fn watchers_hear_of_progress_only_and_leave_nothing_behind() {
-        let (buffer, first) = (Arc::new(ReportBuffer::default()), report(1, 1));
+        let buffer = Arc::new(ReportBuffer::default());
+        let first = report(1, 1);
         let mut subscriptions = [(); 2].map(|()| buffer.subscribe(&first.account, first.companion));
         for is_progress in [true, false] {
             buffer.put(&first, at(0));

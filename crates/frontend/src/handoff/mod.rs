@@ -57,7 +57,8 @@ impl pb::handoff_server::Handoff for HandoffService {
 
     async fn begin_handoff(&self, request: Request<pb::BeginHandoffRequest>) -> RpcResult<pb::BeginHandoffReply> {
         let pb::BeginHandoffRequest { proof, companion, manifest, timeouts, home_region } = request.into_inner();
-        let (caller, companion) = (Caller::decode(proof, home_region)?, companion_id(&companion)?);
+        let caller = Caller::decode(proof, home_region)?;
+        let companion = companion_id(&companion)?;
         if companion == caller.session {
             return Err(invalid("companion").into());
         }
@@ -69,7 +70,8 @@ impl pb::handoff_server::Handoff for HandoffService {
 
     async fn heartbeat(&self, request: Request<pb::HeartbeatRequest>) -> RpcResult<pb::HeartbeatReply> {
         let pb::HeartbeatRequest { proof, companion, attempt, chunks_sent, home_region } = request.into_inner();
-        let (caller, companion) = (Caller::decode(proof, home_region)?, companion_id(&companion)?);
+        let caller = Caller::decode(proof, home_region)?;
+        let companion = companion_id(&companion)?;
         if companion == caller.session && chunks_sent != 0 {
             return Err(invalid("chunks_sent").into());
         }
@@ -100,14 +102,16 @@ impl pb::handoff_server::Handoff for HandoffService {
 
     async fn fail_handoff(&self, request: Request<pb::FailHandoffRequest>) -> RpcResult<pb::FailHandoffReply> {
         let pb::FailHandoffRequest { proof, companion, attempt, failure, home_region } = request.into_inner();
-        let (caller, companion) = (Caller::decode(proof, home_region)?, companion_id(&companion)?);
+        let caller = Caller::decode(proof, home_region)?;
+        let companion = companion_id(&companion)?;
         let (status, nonce) = self.step(caller, companion, HandoffStep::Fail { attempt, failure }).await?;
         reply(Ok((pb::FailHandoffReply { status: Some(status) }, nonce)))
     }
 
     async fn watch_handoff(&self, request: Request<pb::WatchHandoffRequest>) -> RpcResult<watch::StatusStream> {
         let pb::WatchHandoffRequest { proof, companion, home_region } = request.into_inner();
-        let (caller, companion) = (Caller::decode(proof, home_region)?, companion_id(&companion)?);
+        let caller = Caller::decode(proof, home_region)?;
+        let companion = companion_id(&companion)?;
         self.check_version().await?;
         reply(self.watcher.clone().watch(caller, companion).await)
     }
@@ -179,7 +183,8 @@ impl HandoffService {
 
     async fn resume(&self, caller: Caller) -> NonceResult<pb::ResumeHandoffsReply> {
         self.check_version().await?;
-        let (arguments, session) = (request_hash::of_session(&caller.account, &caller.session), caller.session);
+        let arguments = request_hash::of_session(&caller.account, &caller.session);
+        let session = caller.session;
         let call = Call { caller, method: METHOD_RESUME, arguments, selector: Selector::OpenFor(session) };
         let (reading, nonce) = self.reader.authenticate(&call).await?;
         let heartbeats = reading.stored.iter().filter_map(|handoff| {

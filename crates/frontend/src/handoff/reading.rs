@@ -155,7 +155,9 @@ impl Reader {
         if call.caller.live_in(&account).is_none() {
             return Err(self.proofs.not_live_failure(home, signed, call.method, &call.arguments).await);
         }
-        let (shard, now_ms, is_writable) = (read.shard, read.shard_time_ms, !is_read_only);
+        let shard = read.shard;
+        let now_ms = read.shard_time_ms;
+        let is_writable = !is_read_only;
         let recovered_ms = self.buffer.note_answer(shard, now_ms);
         Ok(Reading { home, shard, account, stored, buffered, now_ms, committed_ms, recovered_ms, is_writable })
     }

@@ -162,7 +162,8 @@ fn submission(reports: Vec<Report>) -> Submission {
 
 /// Whether the report must be committed before the reply: it ends one side's work, or losing it could show as a stall.
 fn is_urgent(stored: &Handoff, side: Side, report: &Report, now_ms: u64) -> bool {
-    let (liveness, chunks) = (stored.liveness(side), stored.manifest.chunks);
+    let liveness = stored.liveness(side);
+    let chunks = stored.manifest.chunks;
     let is_last = report.chunks_acked == chunks || (report.chunks_sent == chunks && stored.chunks_sent < chunks);
     is_last || !liveness.has_responded || now_ms.saturating_sub(liveness.seen_ms) > stored.timeouts.stall_ms / 2
 }

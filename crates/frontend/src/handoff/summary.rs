@@ -31,14 +31,18 @@ pub(crate) async fn read_companion(
     let Some(approver) = account.live_sessions().find(|it| it.id == companion).map(|it| it.linked_by) else {
         return Ok(None);
     };
-    let (shard, now_ms, buffered, is_writable) = (read.shard, read.shard_time_ms, Vec::new(), !is_read_only);
+    let shard = read.shard;
+    let now_ms = read.shard_time_ms;
+    let buffered = Vec::new();
+    let is_writable = !is_read_only;
     let reading =
         Reading { home, shard, account, stored, buffered, now_ms, committed_ms, recovered_ms: None, is_writable };
     let mut status = reading.status(&companion)?;
     status.manifest.iter_mut().for_each(|manifest| manifest.references.clear());
     let is_stuck = status.state() == State::Transferring
         && stuck_at == Some(u64::from(status.chunks_sent) + u64::from(status.chunks_acked));
-    let (is_stalled, explanation) = (is_stuck || status.stall.is_some(), explain(&status, is_stuck));
+    let is_stalled = is_stuck || status.stall.is_some();
+    let explanation = explain(&status, is_stuck);
     Ok(Some(LiveCompanion { approver, handoff: HandoffSummary { status: Some(status), is_stalled, explanation } }))
 }
 

@@ -70,8 +70,8 @@ impl HandoffWatcher {
     }
 
     pub(super) async fn watch(self: Arc<Self>, caller: Caller, companion: SessionId) -> NonceResult<StatusStream> {
-        let (arguments, now_ms) =
-            (request_hash::of_session(&caller.account, &companion), self.env.clock.monotonic_ms());
+        let arguments = request_hash::of_session(&caller.account, &companion);
+        let now_ms = self.env.clock.monotonic_ms();
         let subscription = self.buffer.subscribe(&caller.account, companion);
         let call = Call { caller, method: METHOD_WATCH, arguments, selector: Selector::To(companion) };
         let status = HandoffStatus { stall: Some(server_stall(0)), ..unknown_status(&companion) };

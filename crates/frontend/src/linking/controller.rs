@@ -83,12 +83,14 @@ impl RolloutController {
 /// The note of an automatic step.
 fn figures(stage: u8, progress: &RolloutProgress, decision: Decision) -> String {
     let stage = u32::from(stage) + 1;
-    let (failures, attempts) = (progress.candidate_failures, progress.candidate_attempts);
+    let failures = progress.candidate_failures;
+    let attempts = progress.candidate_attempts;
     let failed =
         || (format!("{failures} of {attempts} attempts failed"), progress.control_failures, progress.control_attempts);
     let (candidate, control, control_total) = match decision {
         Decision::RollBack(Breach::Refusals) => {
-            let (refused, share) = (progress.expected_refusals, 100.0 * progress.refused_share);
+            let refused = progress.expected_refusals;
+            let share = 100.0 * progress.refused_share;
             let limit = 100.0 * REFUSED_SHARE_MAX;
             return format!(
                 "stage {stage}: the new policy refused {refused} devices for an expected reason, which is {share:.0}% \
@@ -104,7 +106,8 @@ fn figures(stage: u8, progress: &RolloutProgress, decision: Decision) -> String 
         _ => failed(),
     };
     let number = |value: f64| if value < 1e6 { format!("{value:.1}") } else { format!("{value:.1e}") };
-    let (e_value, threshold) = (number(progress.e_value), number(progress.e_value_threshold));
+    let e_value = number(progress.e_value);
+    let threshold = number(progress.e_value_threshold);
     format!(
         "stage {stage}: {candidate} with the new policy, {control} of {control_total} in the control; \
          e-value {e_value}, threshold {threshold}"

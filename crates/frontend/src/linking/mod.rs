@@ -84,7 +84,8 @@ impl pb::linking_server::Linking for LinkingService {
     ) -> Result<Response<pb::ChangeRolloutReply>, Status> {
         let operator = require_operator(request.extensions())?;
         let pb::ChangeRolloutRequest { request_id: id, policy_version, action, note } = request.into_inner();
-        let (request, action) = (decode_request_id(&id)?, decode_action(action)?);
+        let request = decode_request_id(&id)?;
+        let action = decode_action(action)?;
         let step = LinkingStep::Change { request, rollout: policy_version, action, note };
         let linking = self.commit_step(&operator, step).await?;
         let rollout = linking.rollouts.iter().find(|rollout| rollout.version() == policy_version);

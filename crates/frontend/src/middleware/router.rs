@@ -143,7 +143,8 @@ impl Router {
         let table = self.0.clone();
         let Some(name) = traced else { return Either::Left(table.finish(self.0.start(index, request, connection))) };
         // The span covers authorization, whose log line names it. The span of a stream ends when the stream starts.
-        let (span, connection) = (Span::server(name, &Carrier::from_headers(request.headers())), connection.cloned());
+        let span = Span::server(name, &Carrier::from_headers(request.headers()));
+        let connection = connection.cloned();
         let response = async move {
             let started = table.start(index, request, connection.as_ref());
             table.finish(started).await

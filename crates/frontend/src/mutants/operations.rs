@@ -26,7 +26,8 @@ pub(crate) fn end_on_rollback(
     if policy_version == 0 || !mutants::is("rollback-ends-sessions") {
         return;
     }
-    let (accounts, account) = (accounts.clone(), account.clone());
+    let accounts = accounts.clone();
+    let account = account.clone();
     tokio::spawn(async move {
         let is_undone = |it: &Rollout| it.version() == policy_version && it.state == RolloutState::RolledBack;
         while !accounts.router.shards().registry().linking.rollouts.iter().any(is_undone) {

@@ -80,7 +80,9 @@ impl ApprovalSaga {
             return Err(invalid("envelope"));
         }
         let signed = SignedRequest { proof, key };
-        let (account, caller, id) = (signed.account()?, signed.session()?, approval.ticket);
+        let account = signed.account()?;
+        let caller = signed.session()?;
+        let id = approval.ticket;
         if account != approval.account || caller != approval.approver {
             return Err(Failure::new(Reason::ApprovalInvalid));
         }

@@ -60,7 +60,8 @@ pub(super) fn replies(
 fn pack_answers(
     done: Vec<Result<pb::ApprovalAnswer, Status>>,
 ) -> impl Iterator<Item = Result<pb::ApproveStreamReply, Status>> {
-    let (mut answers, mut error) = (Vec::with_capacity(done.len()), None);
+    let mut answers = Vec::with_capacity(done.len());
+    let mut error = None;
     for answer in done {
         match answer {
             Ok(answer) => answers.push(answer),
@@ -112,7 +113,8 @@ impl StreamState {
         for approval in message.approvals {
             let bytes = APPROVAL_BYTES + approval.request.as_ref().map_or(0, |request| request.envelope.len());
             self.in_flight_bytes += bytes;
-            let (saga, number) = (self.saga.clone(), approval.number);
+            let saga = self.saga.clone();
+            let number = approval.number;
             self.answers.push(Box::pin(async move {
                 // The metadata of a stream is not that of any one device.
                 let result =

@@ -26,7 +26,8 @@ pub(super) fn follow(router: &Arc<ShardRouter>, read: &TicketRead) -> Option<Box
     if router.shards().cluster_version() < ClusterVersion::DEFERRED_SETTLEMENT {
         return None;
     }
-    let (router, mut read) = (router.clone(), TicketRead { answer: read.answer.clone(), ..*read });
+    let router = router.clone();
+    let mut read = TicketRead { answer: read.answer.clone(), ..*read };
     Some(Box::pin(async move {
         let id = read.answer.ticket.id;
         let Some(receipt) = wait_for_receipt(&router, &account, id).await else { return std::future::pending().await };

@@ -39,7 +39,8 @@ pub(super) fn ticket_offer(router: &ShardRouter, read: &TicketRead) -> pb::Offer
 /// Builds the QR code's text (`docs/reference/encoding.md`). The nonce for the scan dates from the opening, so that
 /// the text changes only with the reference. A node without the ticket's key omits it.
 fn qr_payload(router: &ShardRouter, read: &TicketRead) -> String {
-    let (ticket, mut text) = (&read.answer.ticket, String::with_capacity(QR_PAYLOAD_CAPACITY));
+    let ticket = &read.answer.ticket;
+    let mut text = String::with_capacity(QR_PAYLOAD_CAPACITY);
     text.push_str("kindred://link/1?r=");
     URL_SAFE_NO_PAD.encode_string(&read.answer.reference, &mut text);
     text.push_str("&k=");

@@ -49,7 +49,8 @@ impl RegionOutages {
     /// Reads a ticket, but fails with NEW_TICKET if the ticket's shard is in another region and unreachable. It does so
     /// only while the local region's shard is healthy, which shows that this node is not the one cut off.
     pub(super) async fn read_ticket_unless_outage(&self, id: &TicketId) -> Result<TicketRead, Failure> {
-        let (map, here) = (self.router.shards().map(), self.router.shards().region());
+        let map = self.router.shards().map();
+        let here = self.router.shards().region();
         if id.region() != here
             && let (Some(shard), Some(own_shard)) = (map.ticket(id), map.slot(here, id.slot()))
             && self.leaderless_ms(shard).await.is_some_and(|ms| ms >= UNREACHABLE_AFTER_MS)

@@ -90,7 +90,8 @@ impl Scanner {
         call: &mut TrackedCall,
     ) -> NonceResult<pb::ScanTicketReply> {
         let signed = SignedRequest::decode(request.proof)?;
-        let (account, approver) = (signed.account()?, signed.session()?);
+        let account = signed.account()?;
+        let approver = signed.session()?;
         let input = ScanInput::parse(&request.reference, &request.code)?;
         if let ScanInput::Reference(id, _) = &input {
             self.router.ticket_shard(id)?;

@@ -223,7 +223,8 @@ impl TicketWatcher {
             Access::Proof(proof) => {
                 let (proof, _) = convert::decode_proof(Some(proof.clone()))?;
                 let names_account = proof.account.is_some() || proof.session.is_some();
-                let (key, arguments) = (&answer.ticket.device_key, watch_arguments(&answer.ticket.id));
+                let key = &answer.ticket.device_key;
+                let arguments = watch_arguments(&answer.ticket.id);
                 (!names_account && self.proofs.is_valid(key, METHOD_WATCH, &proof, &arguments), Some(proof.nonce))
             }
         };
@@ -294,7 +295,8 @@ impl TicketWatch {
     /// Waits for a reason to read, and returns a state that is at least as new as the previous one.
     async fn next_read(&mut self) -> Result<TicketRead, Failure> {
         loop {
-            let (reread_at, offer_at) = (Instant::now() + REREAD_INTERVAL, self.repeats_at.or(self.rotates_at));
+            let reread_at = Instant::now() + REREAD_INTERVAL;
+            let offer_at = self.repeats_at.or(self.rotates_at);
             let wake = match std::mem::replace(&mut self.is_idle, true) {
                 true => self.subscription.wait(offer_at.map_or(reread_at, |at| at.min(reread_at))).await,
                 false => Wake::Changed,
@@ -341,7 +343,8 @@ impl TicketWatch {
 
     /// Returns the event for the ticket state in `read`, or `None` if that event was already sent.
     async fn event_for(&mut self, read: &TicketRead) -> Option<Event> {
-        let (answer, applied_index) = (&read.answer, read.applied_index);
+        let answer = &read.answer;
+        let applied_index = read.applied_index;
         let (state, event) = match &answer.ticket.state {
             // The ticket key is gone, so the ticket can no longer be scanned.
             TicketState::Open if answer.is_keyless => self.refused(Failure::new(Reason::NewTicket)),

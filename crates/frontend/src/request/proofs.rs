@@ -70,7 +70,8 @@ impl Proofs {
         arguments: &Digest,
     ) -> Failure {
         let status = async {
-            let (account, session) = (signed.account()?, signed.session()?);
+            let account = signed.account()?;
+            let session = signed.session()?;
             let shard = self.router.account_shard(home, &account)?;
             let query = Query::Session(account, session);
             Ok::<_, Failure>(self.router.query(shard, query, Consistency::Linearizable).await?.answer)

@@ -114,8 +114,8 @@ fn tally(nodes: &[NodeAcks], wanted: u32) -> pb::AwaitReply {
     }
     let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
     let applied = count(gateways.values().filter(|has_applied| **has_applied).count());
-    let (watching, silent_nodes) =
-        (count(gateways.len()), count(nodes.iter().filter(|node| node.is_unreachable).count()));
+    let watching = count(gateways.len());
+    let silent_nodes = count(nodes.iter().filter(|node| node.is_unreachable).count());
     let reached = if wanted == 0 { applied == watching && silent_nodes == 0 } else { applied >= wanted };
     pb::AwaitReply { applied, watching, reached, silent_nodes }
 }
@@ -137,7 +137,8 @@ mod tests {
         let stale = [node(&[(1, false)], false), node(&[(1, true)], false)];
         assert!(tally(&stale, 0).reached, "the gateway's stale stream is ignored");
         let unreachable = [node(&[(1, true)], false), node(&[], true)];
-        let (all, one) = (tally(&unreachable, 0), tally(&unreachable, 1));
+        let all = tally(&unreachable, 0);
+        let one = tally(&unreachable, 1);
         assert_eq!((all.reached, all.silent_nodes, one.reached), (false, 1, true));
     }
 }

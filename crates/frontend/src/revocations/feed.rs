@@ -173,8 +173,10 @@ impl FeedState {
                 .get(&shard)
                 .filter(|position| position.incarnation == of(position.log_index))
                 .map(|position| position.log_index);
-            let (log_index, is_snapshot) = (log_index.unwrap_or_default(), log_index.is_none());
-            let (since_ms, heartbeat_due_ms) = (started_ms, started_ms);
+            let is_snapshot = log_index.is_none();
+            let log_index = log_index.unwrap_or_default();
+            let since_ms = started_ms;
+            let heartbeat_due_ms = started_ms;
             let cursor = ShardCursor {
                 shard,
                 log_index,
@@ -187,8 +189,11 @@ impl FeedState {
             poll_shard(feed.clone(), cursor, None).boxed()
         };
         let greeting = Some((convert::raw(&gateway), all_shards.iter().map(|shard| shard.0).collect()));
-        let (polls, messages) = (all_shards.into_iter().map(start_polling).collect(), messages.fuse());
-        let (outbox, number, polled_ms) = (VecDeque::new(), 0, started_ms);
+        let polls = all_shards.into_iter().map(start_polling).collect();
+        let messages = messages.fuse();
+        let outbox = VecDeque::new();
+        let number = 0;
+        let polled_ms = started_ms;
         let all_shards = wants_all.then_some((epoch, shards));
         Ok(Self { feed, messages, subscription, all_shards, greeting, polls, outbox, number, polled_ms })
     }
@@ -260,7 +265,8 @@ impl FeedState {
 
     /// Queues the messages for a poll result and schedules the next poll.
     fn handle_poll(&mut self, PollResult { mut cursor, changed, read, polled_ms }: PollResult) {
-        let (mut changed, now_ms) = (Some(changed), self.feed.env.clock.monotonic_ms());
+        let mut changed = Some(changed);
+        let now_ms = self.feed.env.clock.monotonic_ms();
         self.polled_ms = polled_ms;
         let is_confirmed = std::mem::take(&mut cursor.needs_confirmation);
         let page = read.ok().and_then(RevocationPage::from_read);
@@ -309,7 +315,8 @@ impl ShardCursor {
         if at > self.log_index {
             (self.log_index, self.since_ms) = (at, now_ms);
         }
-        let (revocations, suspensions) = (page.revocations(), page.suspensions());
+        let revocations = page.revocations();
+        let suspensions = page.suspensions();
         mutant!(let revocations = crate::mutants::reorder_feed(revocations));
         if self.is_snapshot {
             self.is_snapshot = !is_complete;
@@ -347,7 +354,8 @@ impl RevocationPage {
 
     fn revocations(&self) -> Vec<pb::Revocation> {
         let entry_to_proto = |(log_index, revoked): &(u64, RevocationBatch)| {
-            let (log_index, until_ms) = (*log_index, revoked.at_ms.saturating_add(REVOCATION_TTL_MS));
+            let log_index = *log_index;
+            let until_ms = revoked.at_ms.saturating_add(REVOCATION_TTL_MS);
             let keep_ms = until_ms.saturating_sub(self.shard_time_ms);
             let stub_to_proto = move |stub: &kindred_core::model::Stub| pb::Revocation {
                 session: convert::raw(stub.session.as_bytes()),

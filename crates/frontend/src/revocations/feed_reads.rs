@@ -85,7 +85,8 @@ impl FeedReads {
 
     /// Returns the shard's shared read. Starts a new one if a change or a heartbeat has outdated it.
     fn current_read(&self, shard: ShardId, after: u64) -> Arc<SharedRead> {
-        let (polled_ms, mut reads) = (self.env.clock.monotonic_ms(), self.latest.lock());
+        let polled_ms = self.env.clock.monotonic_ms();
+        let mut reads = self.latest.lock();
         let latest = reads.entry(shard).or_default();
         if let Some(shared) = latest.shared.upgrade()
             && polled_ms < shared.polled_ms + HEARTBEAT_MS
@@ -93,7 +94,8 @@ impl FeedReads {
         {
             return shared;
         }
-        let (router, after) = (self.router.clone(), latest.last.map_or(after, |last| last.min(after)));
+        let router = self.router.clone();
+        let after = latest.last.map_or(after, |last| last.min(after));
         let changed = self.router.shards().changed(shard, Aggregate::Revoked, HEARTBEAT_MS).shared();
         let read = async move { Arc::new(router.query(shard, Query::Revoked(after), Consistency::Local).await) };
         let shared = Arc::new(SharedRead { after, polled_ms, changed, read: read.boxed().shared() });

@@ -36,7 +36,8 @@ mod tests {
 
     #[test]
     fn failure_duration_resets_on_success_or_inactivity() {
-        let (shards, shard) = (UnreachableShards::default(), ShardId(100));
+        let shards = UnreachableShards::default();
+        let shard = ShardId(100);
         assert_eq!([0, 3_000, 50_000].map(|now_ms| shards.record_failure(shard, now_ms)), [0, 3_000, 50_000]);
         assert_eq!(shards.record_failure(ShardId(200), 50_000), 0, "shards are tracked separately");
         assert_eq!(shards.record_failure(shard, 50_001 + FAILURE_RESET_MS), 0);

@@ -46,7 +46,8 @@ impl ActivityReporter {
         if record.activity.warnings == 0 {
             return self.record(shard, [(account, &record.id)]);
         }
-        let (reporter, seen) = (self.clone(), vec![(account.clone(), record.id)]);
+        let reporter = self.clone();
+        let seen = vec![(account.clone(), record.id)];
         tokio::spawn(async move {
             if let Err(seen) = reporter.touch(shard, seen).await
                 && reporter.tracker.enqueue(shard, seen)

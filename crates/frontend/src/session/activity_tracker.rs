@@ -42,8 +42,10 @@ impl ActivityTracker {
     /// Marks the session as reported in this hour. Returns true if it was not already.
     pub(crate) fn mark_reported(&self, session: &SessionId, now_ms: u64) -> bool {
         let bytes = session.as_bytes().first_chunk().copied().unwrap_or_default();
-        let (id, hour) = (u64::from_be_bytes(bytes), now_ms / REPORT_INTERVAL_MS + 1);
-        let (mark, bucket) = (id << 16 | hour & 0xFFFF, (id >> 46) as usize % BUCKETS);
+        let id = u64::from_be_bytes(bytes);
+        let hour = now_ms / REPORT_INTERVAL_MS + 1;
+        let mark = id << 16 | hour & 0xFFFF;
+        let bucket = (id >> 46) as usize % BUCKETS;
         // Load first: nearly all sessions are already marked, and a load is cheaper than a swap.
         let is_set =
             |cell: &AtomicU64| cell.load(Ordering::Relaxed) == mark || cell.swap(mark, Ordering::Relaxed) == mark;
@@ -97,7 +99,8 @@ mod tests {
 
     #[test]
     fn queue_is_bounded_and_has_one_flush_task() {
-        let (tracker, shard) = (ActivityTracker::default(), ShardId(100));
+        let tracker = ActivityTracker::default();
+        let shard = ShardId(100);
         assert!(
             tracker.enqueue(shard, [sample(1)]) && !tracker.enqueue(shard, [sample(2)]),
             "one flush task serves both"

@@ -356,7 +356,8 @@ impl SessionService {
         let observed = match self.suspensions.read_or_suspension(&account, subject.as_ref(), read).await? {
             Ok((_, observed)) => observed,
             Err(suspension) => {
-                let (answer, advice) = (Some(Why::Suspended(without_request(suspension))), SUSPENDED_ADVICE.to_owned());
+                let answer = Some(Why::Suspended(without_request(suspension)));
+                let advice = SUSPENDED_ADVICE.to_owned();
                 return Ok(pb::WhySignedOutReply { answer, advice, set_version: 0 });
             }
         };

@@ -36,7 +36,8 @@ impl pb::nonces_server::Nonces for NoncesService {
             _ => Vec::new(),
         };
         let slots = slots.filter(|_| !nonce.is_empty()).unwrap_or_default();
-        let (first_slot, slot_count) = (slots.start.into(), (slots.end - slots.start).into());
+        let first_slot = slots.start.into();
+        let slot_count = (slots.end - slots.start).into();
         let cluster = self.router.shards().cluster().map(|id| convert::raw(id.as_bytes())).unwrap_or_default();
         Ok(Response::new(pb::GetNonceReply { nonce: nonce.into(), first_slot, slot_count, cluster }))
     }
@@ -52,7 +53,8 @@ impl NoncesService {
     /// Uses neither the directory shard nor the cache of home regions: a nonce's time identifies its shard, and would
     /// tell a stranger that the account exists, and where.
     fn shard_of_subject(&self, request: &pb::GetNonceRequest) -> Result<Option<(ShardId, Range<u16>)>, Failure> {
-        let (map, here) = (self.router.shards().map(), self.router.shards().region());
+        let map = self.router.shards().map();
+        let here = self.router.shards().region();
         let named = map.region(&request.home_region);
         let (region, slot) = match request.subject.as_ref().ok_or_else(|| invalid("subject"))? {
             Subject::DeviceKey(key) => (here, Slot::of(convert::device_key(key, "device_key")?.as_bytes())),

@@ -54,7 +54,8 @@ impl Renewer {
             Err(_) => return Err(invalid("audience")),
         };
         let signed = SignedRequest::decode(request.proof)?;
-        let (id, session) = (signed.account()?, signed.session()?);
+        let id = signed.account()?;
+        let session = signed.session()?;
         // A device without a token can do nothing until it has one.
         if !request.token.is_empty() {
             self.windows.wait().await;

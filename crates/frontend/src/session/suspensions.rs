@@ -181,7 +181,8 @@ impl Suspensions {
 
     /// The region that stores the suspension: this one, or the next one if this is the home region.
     fn suspension_region(&self, home: RegionIndex) -> Option<RegionIndex> {
-        let (here, regions) = (self.router.shards().region(), self.router.shards().map().regions.len());
+        let here = self.router.shards().region();
+        let regions = self.router.shards().map().regions.len();
         let next = (usize::from(home.0) + 1).checked_rem(regions).and_then(|next| u16::try_from(next).ok())?;
         let region = if here == home { RegionIndex(next) } else { here };
         (region != home).then_some(region)
@@ -249,7 +250,8 @@ impl Suspensions {
     /// The account's suspensions from all regions. Ignores a replica that is staler than a gateway would accept: its
     /// region may be gone, and then the suspension would never be lifted.
     async fn of_account(&self, account: &AccountId) -> Vec<pb::Suspension> {
-        let (suspending, map) = (self.router.shards().shards_with_suspensions(), self.router.shards().map());
+        let suspending = self.router.shards().shards_with_suspensions();
+        let map = self.router.shards().map();
         let mut all = Vec::new();
         if suspending.is_empty() {
             return all;

@@ -121,7 +121,8 @@ impl Validator {
         found: RegionIndex,
         min: Option<pb::ShardPosition>,
     ) -> Option<String> {
-        let (min, map) = (min?, self.router.shards().map());
+        let min = min?;
+        let map = self.router.shards().map();
         let is_match = |home: &RegionIndex| map.account(*home, account).is_some_and(|shard| shard.0 == min.shard);
         let home = (0..).map(RegionIndex).take(map.regions.len()).find(is_match)?;
         (home != found).then(|| self.router.region_name(home))

@@ -81,7 +81,8 @@ impl BatchValidator {
         }
         self.throttle.wait_turn().await;
         let mut replies = vec![malformed(); questions.len()];
-        let (mut by_shard, mut singles) = (BTreeMap::<ShardId, Vec<BatchItem>>::new(), Vec::new());
+        let mut by_shard = BTreeMap::<ShardId, Vec<BatchItem>>::new();
+        let mut singles = Vec::new();
         let (tokens, ids): (Vec<_>, Vec<_>) =
             questions.iter().enumerate().partition(|(_, question)| !question.token.is_empty());
         let map = self.router.shards().map();
@@ -188,7 +189,8 @@ fn token_request(question: &pb::Question) -> pb::ValidateRequest {
 fn parse_item(index: usize, question: &pb::Question) -> Option<BatchItem> {
     let account = AccountId::new(&question.account)?;
     let session = SessionId::from_slice(&question.session)?;
-    let (min_set_version, min_position) = (question.min_set_version, question.min_position);
+    let min_set_version = question.min_set_version;
+    let min_position = question.min_position;
     Some(BatchItem { account, session, min_set_version, min_position, index })
 }
 

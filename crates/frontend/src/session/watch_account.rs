@@ -119,7 +119,8 @@ impl AccountWatcher {
         let shard = result.shard;
         let early_ms = since_heartbeat_ms - since_heartbeat_ms % HEARTBEAT_STEP_MS;
         let heartbeat_due_ms = next_heartbeat_ms(self.env.clock.monotonic_ms()).saturating_sub(early_ms);
-        let (version, record_version) = (request.from_set_version, request.from_record_version);
+        let version = request.from_set_version;
+        let record_version = request.from_record_version;
         mutant!(let version = crate::mutants::resume_watch_from_latest(version, current));
         let requests = LinkRequests::new(self.router.clone(), account.clone(), shard);
         let subscription = self.subscribe(shard, &account);

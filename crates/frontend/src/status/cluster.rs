@@ -120,7 +120,8 @@ impl ClusterHealth {
         for_ms: u64,
         fetch: impl Future<Output = T> + Send + 'static,
     ) -> Fetch<T> {
-        let (now_ms, mut cache) = (self.monitor.counts.now_ms(), cache.lock());
+        let now_ms = self.monitor.counts.now_ms();
+        let mut cache = cache.lock();
         if let Some((_, fetch)) = cache.as_ref().filter(|(expires_ms, _)| now_ms < *expires_ms) {
             return fetch.clone();
         }

@@ -32,7 +32,8 @@ impl Detector {
         loop {
             export(&known);
             tokio::time::sleep(INTERVAL).await;
-            let (own, peers) = (self.router.shards().node_name(), self.router.shards().health_peers());
+            let own = self.router.shards().node_name();
+            let peers = self.router.shards().health_peers();
             if peers.iter().filter(|(name, can_answer)| **can_answer && **name < own).count() >= DETECTORS {
                 known.clear();
                 continue;

@@ -38,7 +38,8 @@ impl Diagnoses {
         // Every client measures a different offset, and a small one does not affect the result.
         let offset = report.clock_offset_ms.filter(|offset| offset.unsigned_abs() >= diagnosis::CLOCK_OFFSET_MS_MIN);
         let report = Report { clock_offset_ms: offset, ..report.clone() };
-        let (cache, source) = (&self.cache, Arc::downgrade(recent));
+        let cache = &self.cache;
+        let source = Arc::downgrade(recent);
         if let Some((.., found)) = cache.lock().iter().find(|(from, of, _)| from.ptr_eq(&source) && *of == report) {
             return Ok(found.clone());
         }

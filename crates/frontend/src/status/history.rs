@@ -74,7 +74,9 @@ impl HealthHistory {
     }
 
     fn cached_baseline(&self) -> Baseline {
-        let (now_ms, history, mut cached) = (self.counts.now_ms(), self.current(), self.baseline.lock());
+        let now_ms = self.counts.now_ms();
+        let history = self.current();
+        let mut cached = self.baseline.lock();
         if now_ms >= cached.0 {
             let baseline = history.baseline(&self.node, now_ms);
             *cached = (now_ms + (1_000 * baseline.seconds / BASELINE_AGE_DIVISOR).min(BASELINE_AGE_MS_MAX), baseline);
@@ -92,7 +94,8 @@ impl HealthHistory {
             if round.is_multiple_of(COMPACT_EVERY) {
                 self.history.lock().compact(&self.node, self.counts.now_ms());
             }
-            let (history, keepers) = (self.current(), self.keepers(shards.as_ref()));
+            let history = self.current();
+            let keepers = self.keepers(shards.as_ref());
             copied.retain(|node, _| keepers.contains(node));
             for node in keepers {
                 let revision = copied.entry(node.clone()).or_default();

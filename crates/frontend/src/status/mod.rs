@@ -58,8 +58,10 @@ impl pb::status_server::Status for StatusService {
 
     async fn get_summary(&self, _: Request<pb::GetSummaryRequest>) -> RpcResult<pb::GetSummaryReply> {
         let recent = self.health.recent().await;
-        let (windows, regions) = (recent.windows(), self.router.shards().map().regions.len());
-        let (summary, latest) = (summary::summarize_recent(&windows, recent.anomalies(), regions), windows.first());
+        let windows = recent.windows();
+        let regions = self.router.shards().map().regions.len();
+        let summary = summary::summarize_recent(&windows, recent.anomalies(), regions);
+        let latest = windows.first();
         let condition = match summary.condition {
             Condition::Unknown => pb::Condition::Unspecified,
             Condition::Operational => pb::Condition::Operational,

@@ -31,7 +31,8 @@ pub(crate) struct Monitor {
 impl Monitor {
     /// Creates the monitor and makes it the observer of `shards`.
     pub(crate) fn start(shards: &Arc<dyn Shards>, env: &Env) -> Arc<Self> {
-        let (counts, callers) = (Arc::new(Counts::new(shards, env)), Arc::new(Callers::new(shards)));
+        let counts = Arc::new(Counts::new(shards, env));
+        let callers = Arc::new(Callers::new(shards));
         let tickets = Arc::new(TicketLog::new(env, callers.clone()));
         let endings = Arc::new(Endings::new(shards, counts.clone(), callers.clone(), tickets.clone()));
         let handoffs =

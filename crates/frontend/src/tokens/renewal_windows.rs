@@ -37,7 +37,8 @@ mod tests {
 
     #[test]
     fn renewals_start_together_except_after_a_pause() {
-        let (windows, origin) = (RenewalWindows::default(), Instant::now());
+        let windows = RenewalWindows::default();
+        let origin = Instant::now();
         let start_ms = |ms| windows.join(origin + Duration::from_millis(ms)).map(|end| (end - origin).as_millis());
         assert_eq!(
             [0, 1, 99, 100, 150, 299, 400, 420, 900].map(start_ms),

@@ -191,7 +191,8 @@ impl TokenSigner {
             return Ok(token::signed(unsigned, &signature));
         }
         let key = ring.keys.active(Purpose::Token, region).ok_or_else(unavailable)?;
-        let (encrypted, message) = (key.encrypted.clone(), unsigned.as_bytes().to_vec());
+        let encrypted = key.encrypted.clone();
+        let message = unsigned.as_bytes().to_vec();
         let query = Query::Sign { key: key.id, encrypted, message };
         match self.query(shard, query, Consistency::Linearizable).await?.answer {
             Answer::Signed(Some(signature)) => Ok(token::signed(unsigned, &signature)),

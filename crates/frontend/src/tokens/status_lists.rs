@@ -56,7 +56,8 @@ impl StatusLists {
         shard: u32,
         number: u64,
     ) -> Result<Option<Document>, Failure> {
-        let (map, id) = (signer.shards().map(), ShardId(shard));
+        let map = signer.shards().map();
+        let id = ShardId(shard);
         let Some(region) = map.shards().into_iter().find(|(known, _)| *known == id).and_then(|(_, region)| region)
         else {
             return Ok(None);
@@ -75,7 +76,8 @@ impl StatusLists {
         }
         let Some(age_ms) = refresh_lists(signer, id, list, &mut lists).await? else { return Ok(None) };
         let name = map.regions.get(usize::from(region.0)).map(|region| region.name.as_str()).unwrap_or_default();
-        let (kid, issued_s) = (kid(name, &key), signer.wall_ms().saturating_sub(age_ms) / 1_000);
+        let kid = kid(name, &key);
+        let issued_s = signer.wall_ms().saturating_sub(age_ms) / 1_000;
         let entry = lists.lists.entry(list).or_default();
         let unsigned = entry.ended.unsigned(&ring.set.issuer, (shard, number), &kid, issued_s);
         let unsigned = unsigned.ok_or_else(|| Failure::new(Reason::Overloaded))?;

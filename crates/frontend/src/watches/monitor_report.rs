@@ -97,7 +97,8 @@ mod tests {
 
     /// Gives a new monitor one result a second, each as its initial. Returns those that are logged.
     fn lines(logged: &LoggedStates, results: &str) -> String {
-        let (mut report, mut now) = (MonitorReport::new(ShardId(100), logged), Instant::now());
+        let mut report = MonitorReport::new(ShardId(100), logged);
+        let mut now = Instant::now();
         let is_logged = |initial: &char| {
             now += Duration::from_secs(1);
             let result = match initial {

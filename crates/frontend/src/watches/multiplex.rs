@@ -123,7 +123,9 @@ impl Multiplexer {
     async fn batch(&mut self, first: pb::MultiplexEvent) -> pb::MultiplexReply {
         // Lets the other watches that the same timer or log entry woke add their events.
         tokio::task::yield_now().await;
-        let (mut events, mut bytes, mut next) = (Vec::new(), 0, Some(first));
+        let mut events = Vec::new();
+        let mut bytes = 0;
+        let mut next = Some(first);
         while let Some(event) = next {
             if matches!(event.step, Some(Step::Ended(_))) {
                 self.watches.remove(&event.id);

@@ -30,7 +30,8 @@ impl Fixture {
     }
 
     async fn start(&self, end_companions: bool) -> PendingRecovery {
-        let (info, request) = (DeviceInfo { platform: "ios".into(), ..Default::default() }, self.cluster.request());
+        let info = DeviceInfo { platform: "ios".into(), ..Default::default() };
+        let request = self.cluster.request();
         self.client.start_recovery(&self.new_phone, &self.phone.account, &info, end_companions, request).await.unwrap()
     }
 
@@ -49,7 +50,8 @@ impl Fixture {
     }
 
     async fn verdicts(&self) -> [Summary; 2] {
-        let (phone, laptop) = (verdict(&self.client, &self.phone).await, verdict(&self.client, &self.laptop).await);
+        let phone = verdict(&self.client, &self.phone).await;
+        let laptop = verdict(&self.client, &self.laptop).await;
         [phone, laptop].map(|verdict| summarize(Some(verdict)))
     }
 
@@ -114,7 +116,8 @@ async fn devices_are_notified_and_polling_writes_nothing() {
 async fn objection_ends_the_recovery() {
     let f = Fixture::new().await;
     assert!(matches!(f.complete().await, AccountRecoveryProgress::Absent));
-    let (pending, mut watch) = (f.start(true).await, f.watch());
+    let pending = f.start(true).await;
+    let mut watch = f.watch();
     assert!(next_notice(&mut watch).await.unwrap().end_companions);
     assert!(f.object(&f.laptop, &pending).await.unwrap());
     assert_eq!((next_notice(&mut watch).await, f.listed().await), (None, None));
@@ -129,7 +132,8 @@ async fn lost_reply_after_a_move_creates_one_session() {
     let f = Fixture::new().await;
     f.start(true).await;
     f.cluster.advance(RECOVERY_WAIT_MS / 2);
-    let (client, account) = (&f.cluster.client(&[OPS]), &f.phone.account);
+    let client = &f.cluster.client(&[OPS]);
+    let account = &f.phone.account;
     Operator { client, account, request: f.cluster.request() }.move_to("east").await.unwrap();
     // In these shards, the MoveHome command itself takes 1 ms.
     assert_eq!(f.listed().await.unwrap().ready_in_ms, RECOVERY_WAIT_MS / 2 - 1);
@@ -148,7 +152,9 @@ async fn lost_reply_after_a_move_creates_one_session() {
 #[tokio::test]
 async fn disabled_node_neither_starts_nor_completes_but_takes_objections() {
     let f = Fixture::new().await;
-    let (disabled, account, info) = (f.cluster.client(&[OPS]), &f.phone.account, DeviceInfo::default());
+    let disabled = f.cluster.client(&[OPS]);
+    let account = &f.phone.account;
+    let info = DeviceInfo::default();
     let error = disabled.start_recovery(&f.new_phone, account, &info, false, f.cluster.request()).await.unwrap_err();
     assert_eq!(error.reason(), Some(Reason::CallerNotAllowed));
     assert!(error.to_string().contains("account_recovery.wait"), "{error}");

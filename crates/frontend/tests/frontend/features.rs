@@ -18,7 +18,8 @@ fn assert_names_key<T>(result: Result<T, Error>, feature: Feature) {
 #[tokio::test]
 async fn no_new_p256_key_is_accepted_but_existing_ones_work() {
     let cluster = Cluster::start().await;
-    let (client, info) = (cluster.client(&["west"]), kindred_core::model::Device::default());
+    let client = cluster.client(&["west"]);
+    let info = kindred_core::model::Device::default();
     let device = || Device::with_key_type(KeyType::P256, &cluster.env.random(), CLUSTER);
     let register = async |name: &[u8]| {
         client.register(&device(), &AccountId::new(name).unwrap(), &info, "west", cluster.request()).await
@@ -39,8 +40,11 @@ async fn no_new_p256_key_is_accepted_but_existing_ones_work() {
 #[tokio::test]
 async fn a_registration_that_one_node_accepted_can_be_repeated_at_another() {
     let cluster = Cluster::start().await;
-    let (device, request) = (Device::with_key_type(KeyType::P256, &[7; 32], CLUSTER), cluster.request());
-    let (client, account, info) = (cluster.client(&["west"]), AccountId::new(b"ann").unwrap(), Default::default());
+    let device = Device::with_key_type(KeyType::P256, &[7; 32], CLUSTER);
+    let request = cluster.request();
+    let client = cluster.client(&["west"]);
+    let account = AccountId::new(b"ann").unwrap();
+    let info = Default::default();
     let register = async || client.register(&device, &account, &info, "west", request).await.unwrap().0.session;
     let session = register().await;
     cluster.groups.enable_only(&[]);
@@ -51,7 +55,9 @@ async fn a_registration_that_one_node_accepted_can_be_repeated_at_another() {
 async fn no_account_recovery_starts() {
     let (cluster, phone) = Cluster::with_account("west").await;
     cluster.groups.enable_only(&[]);
-    let (client, device, info) = (cluster.client(&["west"]), cluster.device(), Default::default());
+    let client = cluster.client(&["west"]);
+    let device = cluster.device();
+    let info = Default::default();
     let start = async || client.start_recovery(&device, &phone.account, &info, false, cluster.request()).await;
     assert_names_key(start().await, Feature::AccountRecovery);
     cluster.groups.enable_only(&[Feature::AccountRecovery]);
@@ -61,7 +67,8 @@ async fn no_account_recovery_starts() {
 #[tokio::test]
 async fn no_rate_limit_applies() {
     let cluster = Cluster::start_with(kindred_admission::Config { device_per_minute: 1, ..Default::default() }).await;
-    let (client, device) = (cluster.no_retry("west"), cluster.device());
+    let client = cluster.no_retry("west");
+    let device = cluster.device();
     let open = async || client.open(&device, &Requester::default(), cluster.request()).await;
     cluster.groups.enable_only(&[]);
     for _ in 0..3 {

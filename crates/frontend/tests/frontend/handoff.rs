@@ -47,7 +47,8 @@ impl Fixture {
     async fn new() -> Self {
         let (cluster, mut phone) = Cluster::with_account("west").await;
         let (laptop, _) = cluster.link("north", &mut phone).await;
-        let (client, shard) = (cluster.no_retry("north"), cluster.groups.account_shard("west", &phone.account));
+        let client = cluster.no_retry("north");
+        let shard = cluster.groups.account_shard("west", &phone.account);
         Self { cluster, client, phone, laptop, shard }
     }
 
@@ -61,7 +62,8 @@ impl Fixture {
     }
 
     async fn begin(&self) -> HandoffStatus {
-        let (manifest, request) = (manifest(), self.cluster.request());
+        let manifest = manifest();
+        let request = self.cluster.request();
         self.client
             .begin_handoff(&self.phone, &self.laptop.session, &manifest, Timeouts::default(), request)
             .await
@@ -106,7 +108,8 @@ impl Fixture {
 #[tokio::test(start_paused = true)]
 async fn progress_is_coalesced_and_visible_at_once_on_the_same_node() {
     let fixture = Fixture::started().await;
-    let (mut watch, before) = (fixture.watch("north"), fixture.log_index());
+    let mut watch = fixture.watch("north");
+    let before = fixture.log_index();
     assert_eq!(next(&mut watch).await.manifest, Some(convert::handoff::manifest(&manifest())));
     for chunks in 2..200 {
         assert_eq!(fixture.send(chunks).await.unwrap().chunks_sent, chunks);
@@ -249,7 +252,8 @@ async fn moving_account_stalls_no_device_and_buffered_progress_follows_it() {
 #[tokio::test(start_paused = true)]
 async fn fail_skip_and_sign_out_end_the_watch() {
     let fixture = Fixture::started().await;
-    let (Fixture { client, phone, laptop, .. }, request) = (&fixture, || fixture.cluster.request());
+    let Fixture { client, phone, laptop, .. } = &fixture;
+    let request = || fixture.cluster.request();
     let failed = client.fail_handoff(laptop, &laptop.session, 1, "no space", request()).await.unwrap();
     assert_eq!(
         (failed.state(), failed.failed_by(), failed.failure.as_str()),
@@ -259,7 +263,8 @@ async fn fail_skip_and_sign_out_end_the_watch() {
     let status = fixture.ack(CHUNKS).await.unwrap();
     assert_eq!((status.state(), status.attempt, status.chunks_acked), (State::Transferring, 2, 0), "an old attempt");
 
-    let (mut own, mut sources) = (fixture.watch("east"), client.watch_handoff(phone, &laptop.session, request()));
+    let mut own = fixture.watch("east");
+    let mut sources = client.watch_handoff(phone, &laptop.session, request());
     for watch in [&mut own, &mut sources] {
         assert_eq!(next(watch).await.state(), State::Transferring);
     }
@@ -276,7 +281,8 @@ async fn fail_skip_and_sign_out_end_the_watch() {
 #[tokio::test(start_paused = true)]
 async fn outsiders_and_locked_or_deleted_accounts_are_refused() {
     let fixture = Fixture::started().await;
-    let (Fixture { client, phone, laptop, .. }, request) = (&fixture, || fixture.cluster.request());
+    let Fixture { client, phone, laptop, .. } = &fixture;
+    let request = || fixture.cluster.request();
     let (tablet, _) = fixture.cluster.link("north", &mut phone.clone()).await;
     let heartbeat = async |by: &LinkedDevice, to: SessionId, sent| {
         refusal_reason(client.handoff_heartbeat(by, &to, 1, sent, request()).await)
@@ -339,7 +345,8 @@ async fn stored_reply_reveals_the_status_only_to_a_fresh_proof() {
 #[tokio::test(start_paused = true)]
 async fn calls_are_refused_until_the_upgrade_is_finalized() {
     let fixture = Fixture::new().await;
-    let (Fixture { client, phone, laptop, .. }, request) = (&fixture, || fixture.cluster.request());
+    let Fixture { client, phone, laptop, .. } = &fixture;
+    let request = || fixture.cluster.request();
     fixture.cluster.groups.undo_finalization();
     let before = fixture.log_index();
     let refusals = [

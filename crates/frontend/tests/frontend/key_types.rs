@@ -31,7 +31,8 @@ struct Fixture {
 impl Fixture {
     async fn new(primary: KeyType) -> Self {
         let cluster = Cluster::start().await;
-        let (client, account) = (cluster.client(&["east"]), AccountId::new(b"ann").unwrap());
+        let client = cluster.client(&["east"]);
+        let account = AccountId::new(b"ann").unwrap();
         let device = Device::with_key_type(primary, &cluster.env.random(), CLUSTER);
         let phone = client.register(&device, &account, &Default::default(), "west", cluster.request()).await.unwrap().0;
         Self { cluster, client, phone }
@@ -114,7 +115,8 @@ async fn either_type_approves_either_type_and_the_digest_chain_verifies() {
 async fn malleated_approvals_are_one_request() {
     let mut fixture = Fixture::new(KeyType::P256).await;
     let approve = fixture.scan(&fixture.device(KeyType::P256)).await;
-    let (client, request) = (&fixture.client, fixture.cluster.request());
+    let client = &fixture.client;
+    let request = fixture.cluster.request();
     // These share one ApproveStream, so some are admitted before the first is applied.
     let sent = malleated(&client.approval(&fixture.phone, &approve, request));
     let receipts =
@@ -135,7 +137,8 @@ async fn malleated_approvals_are_one_request() {
 async fn approval_signed_again_under_a_new_request_id_resumes_the_link() {
     let mut fixture = Fixture::new(KeyType::P256).await;
     let approve = fixture.scan(&fixture.device(KeyType::Ed25519)).await;
-    let (cluster, client) = (&fixture.cluster, fixture.cluster.no_retry("east"));
+    let cluster = &fixture.cluster;
+    let client = fixture.cluster.no_retry("east");
     let home = cluster.groups.account_shard("west", &fixture.phone.account);
     cluster.groups.set_leaderless(home, Some(1));
     assert!(client.approve(&fixture.phone, &approve, cluster.request()).await.is_err());
@@ -168,7 +171,9 @@ async fn approval_signature_is_verified_although_the_proof_omits_it() {
 async fn malleated_unlinks_make_one_suspension_and_one_tombstone() {
     let mut fixture = Fixture::new(KeyType::P256).await;
     let laptop = fixture.link(KeyType::P256).await;
-    let (cluster, phone, request) = (&fixture.cluster, &fixture.phone, RequestId([7; 16]));
+    let cluster = &fixture.cluster;
+    let phone = &fixture.phone;
+    let request = RequestId([7; 16]);
     let home = cluster.groups.account_shard("west", &phone.account);
     let send_forms = async || {
         let hash = request_hash::unlink(&phone.account, &laptop.session);
@@ -176,7 +181,8 @@ async fn malleated_unlinks_make_one_suspension_and_one_tombstone() {
         let mut replies = Vec::new();
         for signature in forms(&proof.signature) {
             proof.signature = signature;
-            let (proof, session) = (Some(proof.clone()), raw(laptop.session.as_bytes()));
+            let proof = Some(proof.clone());
+            let session = raw(laptop.session.as_bytes());
             let message = UnlinkRequest { proof, session, ..Default::default() };
             replies.push(SessionClient::new(cluster.channel("east")).unlink(message).await.unwrap().into_inner());
         }
@@ -202,13 +208,16 @@ async fn token_follows_rotations_between_types() {
     let gateway = Gateway::start(&fixture.client, &fixture.cluster.env, Options::default()).unwrap();
     gateway.ready().await;
     for key_type in [KeyType::P256, KeyType::P256, KeyType::Ed25519] {
-        let (old, old_token) = (fixture.phone.clone(), fixture.renew(&fixture.phone, "").await.unwrap());
+        let old = fixture.phone.clone();
+        let old_token = fixture.renew(&fixture.phone, "").await.unwrap();
         let new = fixture.device(key_type);
         fixture.phone = fixture.client.rotate_key(&old, &new, fixture.cluster.request()).await.unwrap().0;
         assert_eq!(refusal_reason(fixture.renew(&old, "").await), Reason::ProofInvalid);
         assert_eq!(fixture.validate(&old_token, &[]).await, Summary::Stale(TokenProblem::TokenRotated));
 
-        let (token, key, old_key) = (fixture.renew(&fixture.phone, "").await.unwrap(), new.key(), old.device.key());
+        let token = fixture.renew(&fixture.phone, "").await.unwrap();
+        let key = new.key();
+        let old_key = old.device.key();
         for holder in [key.as_bytes()].into_iter().chain(key.uncompressed().as_ref().map(|point| &point[..])) {
             assert_eq!(fixture.validate(&token, holder).await, Summary::Valid);
         }
@@ -222,7 +231,8 @@ async fn token_follows_rotations_between_types() {
 #[tokio::test]
 async fn replaced_primary_is_found_by_either_encoding_of_its_key() {
     let fixture = Fixture::new(KeyType::Ed25519).await;
-    let (client, info) = (&fixture.client, Default::default());
+    let client = &fixture.client;
+    let info = Default::default();
     let mut phone = fixture.phone.clone();
     let [second, third] = [KeyType::P256, KeyType::Ed25519].map(|key_type| fixture.device(key_type));
     for next in [&second, &third] {
@@ -253,9 +263,11 @@ async fn lost_p256_session_is_readmitted() {
 #[tokio::test]
 async fn mixed_account_is_exported_and_imported() {
     let mut from = Fixture::new(KeyType::P256).await;
-    let (unlinked, laptop) = (from.link(KeyType::P256).await, from.link(KeyType::Ed25519).await);
+    let unlinked = from.link(KeyType::P256).await;
+    let laptop = from.link(KeyType::Ed25519).await;
     from.client.unlink(&from.phone, &unlinked.session, from.cluster.request()).await.unwrap();
-    let (mut export, mut items) = (from.client.export_accounts(None), Vec::new());
+    let mut export = from.client.export_accounts(None);
+    let mut items = Vec::new();
     while let Some(page) = export.next().await.unwrap() {
         items.extend(page.accounts.into_iter().map(|account| ImportItem {
             request_id: raw(import_request_id(b"export", &account.account).as_bytes()),

@@ -43,7 +43,9 @@ impl Fixture {
         let cluster = Cluster::start_with_limits(ServiceLimits { account_recovery_wait, ..default_limits() }).await;
         let mut phone = cluster.register("ann", "west").await;
         let (laptop, _) = cluster.link("north", &mut phone).await;
-        let (client, ops, new_phone) = (cluster.client(&["north"]), cluster.client(&[OPS]), cluster.device());
+        let client = cluster.client(&["north"]);
+        let ops = cluster.client(&[OPS]);
+        let new_phone = cluster.device();
         Self { cluster, client, ops, phone, laptop, new_phone }
     }
 
@@ -70,7 +72,8 @@ impl Fixture {
     }
 
     async fn start(&self, end_companions: bool) -> Result<PendingRecovery, Error> {
-        let (account, request) = (&self.phone.account, self.cluster.request());
+        let account = &self.phone.account;
+        let request = self.cluster.request();
         self.client.start_recovery(&self.new_phone, account, &Default::default(), end_companions, request).await
     }
 
@@ -87,12 +90,14 @@ impl Fixture {
     }
 
     async fn verdicts(&self) -> [Summary; 2] {
-        let (phone, laptop) = (verdict(&self.client, &self.phone).await, verdict(&self.client, &self.laptop).await);
+        let phone = verdict(&self.client, &self.phone).await;
+        let laptop = verdict(&self.client, &self.laptop).await;
         [phone, laptop].map(|verdict| summarize(Some(verdict)))
     }
 
     async fn open_incident(&self) -> u64 {
-        let (request_id, message) = (raw(self.cluster.request().as_bytes()), "slow".into());
+        let request_id = raw(self.cluster.request().as_bytes());
+        let message = "slow".into();
         let request = OpenIncidentRequest { request_id, message, ..Default::default() };
         self.ops.open_incident(request).await.unwrap().incident.unwrap().id
     }
@@ -105,7 +110,8 @@ fn recovery_id(pending: &PendingRecovery) -> AccountRecoveryId {
 #[tokio::test]
 async fn primary_signs_out_and_the_next_login_does_not_wait() {
     let f = Fixture::new().await;
-    let (account, info) = (&f.phone.account, Default::default());
+    let account = &f.phone.account;
+    let info = Default::default();
     let register = async || f.client.register(&f.new_phone, account, &info, "", f.cluster.request()).await;
     assert_advice(register().await, Reason::AccountExists, "start an account recovery");
     let reply = f.sign_out(&f.phone, false).await.unwrap();
@@ -145,7 +151,8 @@ async fn refusals_name_the_next_step() {
 #[tokio::test]
 async fn lost_reply_is_repeated_even_during_an_incident() {
     let f = Fixture::new().await;
-    let (shard, request) = (f.cluster.groups.account_shard("west", &f.phone.account), f.cluster.request());
+    let shard = f.cluster.groups.account_shard("west", &f.phone.account);
+    let request = f.cluster.request();
     f.cluster.groups.fail_submits(shard, &[(FailAt::After, ShardError::OutcomeUnknown)]);
     let lost = f.cluster.no_retry("north").sign_out_primary(&f.phone, true, request).await;
     assert_eq!(refusal_reason(lost), Reason::OutcomeUnknown);
@@ -215,7 +222,8 @@ async fn old_phone_or_an_operator_approves_the_new_phone() {
             true => f.operator().approve_recovery(&recovery_id(pending)).await.unwrap(),
             false => f.approve(&f.phone, pending).await.unwrap(),
         };
-        let (replaced, pending) = (f.start(true).await.unwrap(), f.start(false).await.unwrap());
+        let replaced = f.start(true).await.unwrap();
+        let pending = f.start(false).await.unwrap();
         assert!(!approve(&replaced).await && f.complete().await.unwrap().is_none());
         assert!(approve(&pending).await && approve(&pending).await);
         assert_eq!(f.verdicts().await, [Valid, Valid]);
@@ -268,7 +276,8 @@ async fn trusted_login_replaces_the_primary_at_once_from_cluster_version_3() {
 async fn both_calls_need_a_finalized_upgrade() {
     let f = Fixture::new().await;
     f.cluster.groups.set_cluster_version(ClusterVersion(2));
-    let (pending, advice) = (f.start(false).await.unwrap(), "kindred ctl upgrade finalize");
+    let pending = f.start(false).await.unwrap();
+    let advice = "kindred ctl upgrade finalize";
     f.cluster.groups.take_leader_calls();
     assert_advice(f.sign_out(&f.phone, false).await, Reason::InvalidRequest, advice);
     assert_advice(f.approve(&f.phone, &pending).await, Reason::InvalidRequest, advice);

@@ -114,7 +114,8 @@ async fn replayed_watch_proof_is_refused() {
 #[tokio::test]
 async fn registration_without_nonce_check_claims_nothing() {
     let cluster = Cluster::start().await;
-    let (device, request) = (cluster.device(), cluster.request());
+    let device = cluster.device();
+    let request = cluster.request();
     let account = AccountId::new(b"ann").unwrap();
     let shard = cluster.groups.account_shard("north", &account);
     let unavailable = kindred_wire::shards::ShardError::Unavailable { retry_after_ms: 1 };
@@ -143,7 +144,8 @@ async fn lock_suspends_sessions_without_sign_out() {
     let (cluster, mut phone) = Cluster::with_account("west").await;
     let (laptop, _) = cluster.link("north", &mut phone).await;
     let (tablet, _) = cluster.link("east", &mut phone).await;
-    let (client, ops) = (cluster.client(&["north"]), cluster.client(&[OPS]));
+    let client = cluster.client(&["north"]);
+    let ops = cluster.client(&[OPS]);
     let before = client.sessions(&phone.account, "").await.unwrap();
     let mut watch = client.watch_account(&phone.account, before.set_version, "");
     assert_eq!(refusal_reason(as_operator(&client, &cluster, &phone).lock().await), Reason::CallerNotAllowed);
@@ -235,7 +237,9 @@ async fn replace_primary_keeps_or_ends_companions() {
     let (cluster, mut phone) = Cluster::with_account("west").await;
     let (laptop, _) = cluster.link("north", &mut phone).await;
     let client = cluster.client(&["north", "east"]);
-    let (new, info, request) = (cluster.device(), DeviceInfo::default(), cluster.request());
+    let new = cluster.device();
+    let info = DeviceInfo::default();
+    let request = cluster.request();
     let (successor, reply) = client.replace_primary(&phone, &new, &info, true, request).await.unwrap();
     assert_eq!(reply.tombstones.len(), 1);
     assert_eq!(reply.tombstones[0].reason(), EndReason::PrimaryReplaced);
@@ -264,7 +268,9 @@ async fn replace_primary_keeps_or_ends_companions() {
 async fn replace_primary_needs_keep_flag_and_possession_proof() {
     let cluster = Cluster::start().await;
     let phone = register(&cluster, "ann", [7; 32]).await;
-    let (new, info, request) = (cluster.device(), DeviceInfo::default(), cluster.request());
+    let new = cluster.device();
+    let info = DeviceInfo::default();
+    let request = cluster.request();
     let method = request_hash::METHOD_REPLACE_PRIMARY;
     let hash = request_hash::replace_primary(&phone.account, &new.key(), &info, true);
     let good = ReplacePrimaryRequest {
@@ -316,7 +322,8 @@ async fn pin_and_key_rotation_appear_in_watch() {
     assert!(pinned.pinned && pinned.record_version == 2 && reply.set_version == version);
     assert_eq!(records(&mut watch).await.sessions[1], pinned);
 
-    let (new, request) = (cluster.device(), cluster.request());
+    let new = cluster.device();
+    let request = cluster.request();
     let (rotated, reply) = client.rotate_key(&laptop, &new, request).await.unwrap();
     let reported = records(&mut watch).await;
     assert_eq!(reported.sessions[1], reply.session.clone().unwrap());
@@ -406,13 +413,16 @@ fn assert_signed_out<T: std::fmt::Debug>(
 async fn every_call_after_deletion_is_signed_out() {
     let (cluster, mut phone) = Cluster::with_account("west").await;
     let (mut laptop, _) = cluster.link("north", &mut phone).await;
-    let (client, session) = (cluster.client(&["north", "east"]), laptop.session);
+    let client = cluster.client(&["north", "east"]);
+    let session = laptop.session;
     let token = client.renew_token(&laptop, Audience::Edge, || 0, cluster.request()).await.unwrap().token.unwrap().jwt;
     let opened = client.open(&cluster.device(), &Requester::default(), cluster.request()).await.unwrap();
     let (_, scanned) = cluster.open_and_scan("east", &mut phone).await;
     client.delete_account(&phone, cluster.request()).await.unwrap();
 
-    let (new, info, request) = (cluster.device(), DeviceInfo::default(), || cluster.request());
+    let new = cluster.device();
+    let info = DeviceInfo::default();
+    let request = || cluster.request();
     let answers = [
         ("RenewToken", client.renew_token(&laptop, Audience::Edge, || 0, request()).await.map(drop)),
         ("Unlink", client.unlink(&laptop, &session, request()).await.map(drop)),
@@ -450,7 +460,8 @@ async fn every_call_after_deletion_is_signed_out() {
 async fn stub_still_signs_out() {
     let (cluster, mut phone) = Cluster::with_account("west").await;
     let (laptop, _) = cluster.link("north", &mut phone).await;
-    let (client, session) = (cluster.client(&["north", "east"]), laptop.session);
+    let client = cluster.client(&["north", "east"]);
+    let session = laptop.session;
     client.unlink(&phone, &session, cluster.request()).await.unwrap();
     // While the tombstone exists, only the holder of the device key gets it.
     let thief = LinkedDevice { device: cluster.device(), ..laptop.clone() };

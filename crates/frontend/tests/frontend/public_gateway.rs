@@ -106,7 +106,8 @@ impl Net for LoadBalancer {
         let mut target = self.target.subscribe();
         let dialled = self.net.dial((*target.borrow()).to_owned());
         Box::pin(async move {
-            let (mut far, (near, mut middle)) = (dialled.await?, tokio::io::duplex(1 << 16));
+            let mut far = dialled.await?;
+            let (near, mut middle) = tokio::io::duplex(1 << 16);
             tokio::spawn(async move {
                 tokio::select! {
                     _ = tokio::io::copy_bidirectional(&mut middle, &mut far) => {}
@@ -149,7 +150,8 @@ async fn resumptions_that_hang_do_not_hold_back_the_others() {
     let stuck = tonic::transport::Server::builder().add_service(WatchesServer::new(StuckNode(received)));
     tokio::spawn(stuck.serve_with_incoming(incoming(cluster.net.listen("stuck".to_owned()).await.unwrap())));
     let balancer = Arc::new(LoadBalancer { net: cluster.net.clone(), target: watch::Sender::new("north") });
-    let (gateway, token) = (start_gateway(&cluster, balancer.clone()).await, short_token(&cluster, &phone).await);
+    let gateway = start_gateway(&cluster, balancer.clone()).await;
+    let token = short_token(&cluster, &phone).await;
     let mut watches = Vec::new();
     for _ in 0..WATCHES {
         watches.push(open_watch(&gateway, &phone, &token).await);

@@ -120,7 +120,8 @@ async fn old_token_writes_nothing_without_recovery() {
 #[tokio::test(start_paused = true)]
 async fn gateway_replays_lost_revocations() {
     let mut fixture = Fixture::new().await;
-    let (tablet, watch) = (fixture.link().await, fixture.link().await);
+    let tablet = fixture.link().await;
+    let watch = fixture.link().await;
     let snapshot = fixture.cluster.groups.snapshot();
     let laptop = fixture.link().await;
     let tokens = [fixture.token(&laptop).await, fixture.token(&watch).await];

@@ -42,7 +42,8 @@ async fn feeds_share_their_reads() {
     }
     cluster.groups.take_remote_reads();
     idle(&mut feeds).await;
-    let (reads, shards) = (cluster.groups.take_remote_reads(), feeds[0].shards().len());
+    let reads = cluster.groups.take_remote_reads();
+    let shards = feeds[0].shards().len();
     assert!((shards..=shards * (IDLE_SECONDS + 2)).contains(&reads), "{reads} reads of {shards} shards");
 }
 
@@ -73,7 +74,8 @@ async fn a_lost_region_gives_new_ticket_with_or_without_a_surviving_replica() {
     let (cluster, mut phone) = Cluster::with_account("west").await;
     cluster.groups.keep_replicas_on_first_node();
     let (device, approve) = cluster.open_and_scan("north", &mut phone).await;
-    let (client, shard) = (cluster.client(&["east"]), cluster.groups.ticket_shard(&approve.ticket));
+    let client = cluster.client(&["east"]);
+    let shard = cluster.groups.ticket_shard(&approve.ticket);
     let watch_error =
         async || client.watch_ticket_as(&device, &approve.ticket, cluster.request()).next().await.unwrap_err().reason();
     cluster.groups.set_leaderless(shard, Some(3_000));

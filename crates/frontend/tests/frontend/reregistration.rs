@@ -79,8 +79,11 @@ async fn interrupted_registration_is_resumed_or_taken_over() {
             let f = Fixture::new().await;
             f.delete(&f.phone).await;
             // The old key has the home region's nonce, so that no attempt ends before the injected failure.
-            let (device, request, no_retry) = (&f.phone.device, f.cluster.request(), f.cluster.no_retry("north"));
-            let (account, info) = (&f.phone.account, Default::default());
+            let device = &f.phone.device;
+            let request = f.cluster.request();
+            let no_retry = f.cluster.no_retry("north");
+            let account = &f.phone.account;
+            let info = Default::default();
             let shard = f.cluster.groups.account_shard("west", account);
             f.cluster.groups.fail_submits(shard, &[(at, ShardError::OutcomeUnknown)]);
             let first = no_retry.register(device, account, &info, "west", request).await;
@@ -103,7 +106,9 @@ async fn interrupted_registration_is_resumed_or_taken_over() {
 #[tokio::test]
 async fn nothing_of_the_deleted_account_applies() {
     let mut f = Fixture::new().await;
-    let (cluster, client, account) = (&f.cluster, &f.client, &f.phone.account.clone());
+    let cluster = &f.cluster;
+    let client = &f.client;
+    let account = &f.phone.account.clone();
     let token = client.renew_token(&f.phone, Audience::Edge, || 0, cluster.request()).await.unwrap().token.unwrap().jwt;
     let (_, scanned) = cluster.open_and_scan("north", &mut f.phone).await;
     let opened = client.open_code(&cluster.device(), &Requester::default(), account, cluster.request()).await.unwrap();
@@ -129,7 +134,8 @@ async fn nothing_of_the_deleted_account_applies() {
 
     // The first of two new codes is found only through the index.
     let open = async || client.open_code(&cluster.device(), &Requester::default(), account, cluster.request()).await;
-    let (first, _) = (open().await.unwrap(), open().await.unwrap());
+    let first = open().await.unwrap();
+    open().await.unwrap();
     client.scan_code(&mut new, &Code::parse(&first.code).unwrap(), cluster.request()).await.unwrap();
 }
 
@@ -151,7 +157,8 @@ async fn watch_that_skips_the_deletion_still_reports_it() {
 #[tokio::test]
 async fn id_is_registered_where_it_was_deleted_and_can_return_to_a_former_home() {
     let f = Fixture::new().await;
-    let (client, account) = (&f.cluster.client(&[OPS]), &f.phone.account);
+    let client = &f.cluster.client(&[OPS]);
+    let account = &f.phone.account;
     let operator = || Operator { client, account, request: f.cluster.request() };
     operator().move_to("north").await.unwrap();
     operator().delete_account().await.unwrap();

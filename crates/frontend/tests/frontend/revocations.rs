@@ -13,7 +13,8 @@ use kindred_wire::shards::ShardError;
 /// Reads `shard`'s events until the first heartbeat after at least `count` ended sessions. Returns the sessions from
 /// snapshots and those from incremental events.
 async fn read_feed(feed: &mut Feed, shard: u32, count: usize) -> (Vec<EndedSession>, Vec<EndedSession>) {
-    let (mut snapshots, mut ended) = (Vec::new(), Vec::new());
+    let mut snapshots = Vec::new();
+    let mut ended = Vec::new();
     loop {
         match feed.next().await {
             FeedEvent::Snapshot { shard: of, sessions, .. } if of == shard => snapshots.extend(sessions),
@@ -40,8 +41,8 @@ struct Fixture {
 impl Fixture {
     async fn new() -> Self {
         let (cluster, phone) = Cluster::with_account("west").await;
-        let (client, shard) =
-            (cluster.client(&["north", "east"]), cluster.groups.account_shard("west", &phone.account).0);
+        let client = cluster.client(&["north", "east"]);
+        let shard = cluster.groups.account_shard("west", &phone.account).0;
         client.set_limit(&phone, 9, cluster.request()).await.unwrap();
         Self { cluster, client, phone, shard }
     }

@@ -54,7 +54,8 @@ async fn links_from_three_regions_keep_siblings() {
 #[tokio::test]
 async fn watch_reports_each_step_and_envelope_needs_device_key() {
     let (cluster, mut phone) = Cluster::with_account("").await;
-    let (client, device) = (cluster.client(&["east"]), cluster.device());
+    let client = cluster.client(&["east"]);
+    let device = cluster.device();
     let opened = client.open(&device, &Requester::default(), cluster.request()).await.unwrap();
     let qr = kindred_client::Qr::parse(&opened.qr_payload).unwrap();
     let ticket = qr.ticket().unwrap();
@@ -226,13 +227,15 @@ async fn terminal_ticket_states_reach_both_sides() {
 #[tokio::test]
 async fn qr_code_survives_key_rotation_but_not_retirement() {
     let (cluster, mut phone) = Cluster::with_account("west").await;
-    let (client, operator) = (cluster.client(&["north"]), cluster.client(&[OPS]));
+    let client = cluster.client(&["north"]);
+    let operator = cluster.client(&[OPS]);
     let active_key = async || {
         let is_match = |key: &RegionKey| key.region == "north" && key.purpose() == KeyPurpose::Tickets;
         let keys = operator.region_keys().await.unwrap().into_iter().filter(is_match);
         keys.filter(|key| key.state() == KeyState::Active).map(|key| key.name).next().unwrap()
     };
-    let (device, request) = (cluster.device(), cluster.request());
+    let device = cluster.device();
+    let request = cluster.request();
     let opened = client.open(&device, &Requester::default(), request).await.unwrap();
     let before = active_key().await;
     operator.rotate_region_key(&before, true).await.unwrap();
@@ -241,7 +244,8 @@ async fn qr_code_survives_key_rotation_but_not_retirement() {
     assert_eq!((&again.qr_payload, &again.watch_secret), (&opened.qr_payload, &opened.watch_secret));
     client.scan(&mut phone, &opened.reference, cluster.request()).await.unwrap();
 
-    let (device, request) = (cluster.device(), cluster.request());
+    let device = cluster.device();
+    let request = cluster.request();
     let opened = client.open(&device, &Requester::default(), request).await.unwrap();
     operator.retire_region_key(&active_key().await).await.unwrap();
     let scan = client.scan(&mut phone, &opened.reference, cluster.request()).await;
@@ -333,7 +337,8 @@ async fn unlink_others_voids_earlier_approvals() {
     let (one, _) = cluster.link("north", &mut phone).await;
     let (_, stale) = cluster.open_and_scan("east", &mut phone).await;
     let client = cluster.client(&["north"]);
-    let (mut keeper, request) = (phone.clone(), cluster.request());
+    let mut keeper = phone.clone();
+    let request = cluster.request();
     let reply = client.unlink_others(&mut keeper, request).await.unwrap();
     assert_eq!(reply.tombstones.len(), 1);
     assert_eq!(reply.tombstones[0].session.as_ref().unwrap().session, raw(one.session.as_bytes()));
@@ -409,7 +414,9 @@ async fn interrupted_registration(
 #[tokio::test]
 async fn registration_is_idempotent() {
     let cluster = Cluster::start().await;
-    let (device, request, info) = (cluster.device(), cluster.request(), Device::default());
+    let device = cluster.device();
+    let request = cluster.request();
+    let info = Device::default();
     let (account, north) = interrupted_registration(&cluster, &device, request).await;
     // A retry through another region derives the same claim and keeps its home region.
     let (member, reply) = cluster.client(&["west"]).register(&device, &account, &info, "", request).await.unwrap();
@@ -442,10 +449,13 @@ async fn race_for_abandoned_claim_has_one_winner() {
 #[tokio::test]
 async fn abandoned_claim_does_not_reserve_id() {
     let cluster = Cluster::start().await;
-    let (old_device, request, info) = (cluster.device(), cluster.request(), Device::default());
+    let old_device = cluster.device();
+    let request = cluster.request();
+    let info = Device::default();
     let (account, north) = interrupted_registration(&cluster, &old_device, request).await;
     // The app was reinstalled and has a new key. The claim's home region is kept.
-    let (phone, again) = (cluster.device(), cluster.request());
+    let phone = cluster.device();
+    let again = cluster.request();
     let west = cluster.client(&["west"]);
     let (member, reply) = west.register(&phone, &account, &info, "west", again).await.unwrap();
     assert_eq!((member.home_region.as_str(), reply.set_version), ("north", 1));

@@ -150,7 +150,8 @@ async fn idle_account_watches_share_one_read_a_second_which_ends_with_them() {
 #[tokio::test(start_paused = true)]
 async fn an_unscanned_ticket_costs_no_read_at_the_leader_and_is_repeated_for_a_caller_that_resumes() {
     let cluster = Cluster::start().await;
-    let (client, mut stream) = (cluster.client(&["north"]), Multiplexed::open(&cluster).await);
+    let client = cluster.client(&["north"]);
+    let mut stream = Multiplexed::open(&cluster).await;
     let opened = client.open(&cluster.device(), &Requester::default(), cluster.request()).await.unwrap();
     stream.watch_ticket(1, &opened, Some(1));
     stream.watch_ticket(2, &opened, None);
@@ -172,7 +173,8 @@ async fn an_unscanned_ticket_costs_no_read_at_the_leader_and_is_repeated_for_a_c
 #[tokio::test(start_paused = true)]
 async fn a_replica_that_missed_the_scan_does_not_repeat_the_qr_code() {
     let (cluster, mut phone) = Cluster::with_account("north").await;
-    let (client, mut stream) = (cluster.client(&["north"]), Multiplexed::open(&cluster).await);
+    let client = cluster.client(&["north"]);
+    let mut stream = Multiplexed::open(&cluster).await;
     let opened = client.open(&cluster.device(), &Requester::default(), cluster.request()).await.unwrap();
     stream.watch_ticket(1, &opened, Some(1));
     assert_eq!(stream.offers_within(27).await, [(1, 0)]);
@@ -220,7 +222,8 @@ async fn watches_on_a_replica_that_stops_get_every_change_from_the_leader() {
 #[tokio::test(start_paused = true)]
 async fn watches_that_start_just_after_a_write_wait_for_the_follower() {
     let (cluster, mut phone) = Cluster::with_account("north").await;
-    let (client, mut stream) = (cluster.client(&["north"]), Multiplexed::open(&cluster).await);
+    let client = cluster.client(&["north"]);
+    let mut stream = Multiplexed::open(&cluster).await;
     cluster.groups.all().into_iter().for_each(|shard| cluster.groups.freeze_local_reads(shard));
     cluster.link("north", &mut phone).await;
     let opened = client.open(&cluster.device(), &Requester::default(), cluster.request()).await.unwrap();
@@ -237,8 +240,8 @@ async fn watches_that_start_just_after_a_write_wait_for_the_follower() {
 #[tokio::test(start_paused = true)]
 async fn an_election_costs_no_reads_and_an_outage_ends_the_watches_without_a_heartbeat() {
     let (cluster, phone) = Cluster::with_account("north").await;
-    let (mut stream, shard) =
-        (many_watches(&cluster, &phone.account).await, cluster.groups.account_shard("north", &phone.account));
+    let mut stream = many_watches(&cluster, &phone.account).await;
+    let shard = cluster.groups.account_shard("north", &phone.account);
     cluster.groups.take_leader_calls();
     for outage_seconds in [1, 10] {
         cluster.groups.set_leaderless(shard, Some(3_000));
@@ -256,7 +259,8 @@ async fn an_election_costs_no_reads_and_an_outage_ends_the_watches_without_a_hea
 #[tokio::test(start_paused = true)]
 async fn a_watch_that_cannot_read_its_account_ends_although_its_shard_is_available() {
     let (cluster, phone) = Cluster::with_account("north").await;
-    let (client, mut stream) = (cluster.client(&[OPS]), Multiplexed::open(&cluster).await);
+    let client = cluster.client(&[OPS]);
+    let mut stream = Multiplexed::open(&cluster).await;
     stream.watch_account(1, &phone.account, 1, "");
     assert_eq!(stream.steps_within(1).await, ["1 started"]);
     cluster.groups.allow_migration_steps(0);
@@ -269,7 +273,8 @@ async fn a_watch_that_cannot_read_its_account_ends_although_its_shard_is_availab
 #[tokio::test(start_paused = true)]
 async fn a_watch_that_cannot_read_its_ticket_ends_however_slowly_its_reads_fail() {
     let (cluster, _) = Cluster::with_account("north").await;
-    let (client, mut stream) = (cluster.client(&["north"]), Multiplexed::open(&cluster).await);
+    let client = cluster.client(&["north"]);
+    let mut stream = Multiplexed::open(&cluster).await;
     let opened = client.open(&cluster.device(), &Requester::default(), cluster.request()).await.unwrap();
     stream.watch_ticket(1, &opened, None);
     assert_eq!(stream.offers_within(1).await.len(), 1);

@@ -265,7 +265,8 @@ mod tests {
 
     #[test]
     fn only_asymmetric_signature_keys_are_kept() {
-        let (n, x) = ("A".repeat(342), "A".repeat(43));
+        let n = "A".repeat(342);
+        let x = "A".repeat(43);
         let set = json!({ "keys": [
             { "kty": "RSA", "kid": "rsa", "n": n, "e": "AQAB", "alg": "PS256", "x5c": [] },
             { "kty": "EC", "kid": "ec", "crv": "P-256", "x": x, "y": x, "key_ops": ["verify"] },

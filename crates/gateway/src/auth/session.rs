@@ -50,7 +50,8 @@ impl Caller {
 }
 
 pub(crate) async fn authenticate(call: &Call) -> Result<Caller, Status> {
-    let (state, verifier) = (&*call.state, &call.state.dpop);
+    let state = &*call.state;
+    let verifier = &call.state.dpop;
     let request = dpop::Request::from_headers("POST", &call.url, &call.headers).ok_or_else(|| {
         Credential::Token.invalid("this call needs a session token in the Authorization header; RenewToken issues one")
     })?;
@@ -137,7 +138,8 @@ fn token_error(problem: pb::TokenProblem) -> Status {
 }
 
 fn url_error(proof: &str, url: &str) -> Status {
-    let (seen, expected) = (quoted_claim(proof, "htu"), quoted(&serde_json::Value::from(url)));
+    let seen = quoted_claim(proof, "htu");
+    let expected = quoted(&serde_json::Value::from(url));
     Credential::Dpop.invalid(format!(
         "the DPoP proof is for another URL: its htu is {seen}, and the gateway expected {expected}; if a proxy changes \
          the scheme, host or path, the gateway's operator must set --public-url"

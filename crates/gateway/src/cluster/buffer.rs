@@ -53,7 +53,8 @@ pub(super) struct Buffer {
 impl Buffer {
     /// Also returns the reading side.
     pub(super) fn new() -> (Self, impl futures::Stream<Item = Result<Event, Interruption>> + Send + 'static) {
-        let ((events, receiver), unread_bytes) = (mpsc::unbounded(), Arc::new(AtomicUsize::new(0)));
+        let (events, receiver) = mpsc::unbounded();
+        let unread_bytes = Arc::new(AtomicUsize::new(0));
         let buffer = Self { events, unread_bytes: unread_bytes.clone() };
         let receiver = receiver.inspect(move |event: &Result<Event, Interruption>| {
             if let Ok(event) = event {

@@ -113,7 +113,9 @@ impl Cluster {
         metadata: MetadataMap,
         multiplexed: Option<Action>,
     ) -> Result<Response<Events>, Status> {
-        let (message, metadata, multiplexed) = (&message, &metadata, multiplexed.as_ref());
+        let message = &message;
+        let metadata = &metadata;
+        let multiplexed = multiplexed.as_ref();
         let watch = |node| Node::watch(node, method, message, metadata, multiplexed);
         Box::pin(self.with_failover(method, watch)).await
     }
@@ -125,7 +127,8 @@ impl Cluster {
     ) -> Result<T, Status> {
         let mut nodes: Vec<_> = self.nodes.iter().collect();
         nodes.sort_by_cached_key(|node| (!node.is_serving(), !node.can_answer()));
-        let (started, mut last) = (Instant::now(), None);
+        let started = Instant::now();
+        let mut last = None;
         for node in nodes {
             let time_left = self.call_timeout.saturating_sub(started.elapsed());
             if started.elapsed() > FAILOVER_TIMEOUT || time_left.is_zero() {

@@ -88,7 +88,8 @@ impl Multiplexer {
     pub(super) async fn watch(&self, action: &Action) -> Option<Result<Response<Events>, Status>> {
         let mut may_retry = true;
         while self.unsupported_until.lock().is_none_or(|until| Instant::now() >= until) {
-            let ((started, start), (buffer, events)) = (oneshot::channel(), Buffer::new());
+            let (started, start) = oneshot::channel();
+            let (buffer, events) = Buffer::new();
             let registration = self.register(action.clone(), Watch { started: Some(started), buffer })?;
             match start.await.ok()? {
                 Start::Accepted(next_nonce) => {
@@ -221,7 +222,8 @@ impl Watches {
                 }
             }
             Step::Ended(details) => {
-                let (is_complete, status) = (details.is_empty(), status::from_details(details));
+                let is_complete = details.is_empty();
+                let status = status::from_details(details);
                 if Reason::of(&status) == Some(Reason::ShardUnavailable) {
                     self.age_max = UNAVAILABLE_AGE_MAX;
                 }

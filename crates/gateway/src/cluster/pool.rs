@@ -24,7 +24,8 @@ pub(super) struct Pool {
 impl Pool {
     /// A pool may have one connection even if `connections_max` is 0.
     pub(super) fn new(net: &Arc<dyn Net>, address: &str, connections_max: usize) -> Self {
-        let (net, address) = (net.clone(), address.to_owned());
+        let net = net.clone();
+        let address = address.to_owned();
         Self { net, address, connections_max: connections_max.max(1), connections: Mutex::default() }
     }
 

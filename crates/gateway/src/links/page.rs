@@ -112,7 +112,8 @@ mod tests {
             };
             Some(page.html().replace(|c: char| !"<>\"".contains(c), ""))
         };
-        let (name, url) = ("Chat", "https://store.example/app");
+        let name = "Chat";
+        let url = "https://store.example/app";
         let expected = markup(name, url).unwrap();
         fuzz::run_text(1, &["</bdi><script>&amp;{app}", "https://store.example/\"a?b&c#\"><i id=\"d"], 300, |text| {
             for found in [markup(text, url), markup(name, text)].into_iter().flatten() {

@@ -36,7 +36,8 @@ pub fn place(city: &str, country: &str) -> Vec<u8> {
 
 /// A database of networks that do not overlap, each an address, a prefix length and a record.
 pub fn build(edition: &str, networks: &[(&str, u32, Vec<u8>)]) -> Vec<u8> {
-    let (mut nodes, mut data) = (vec![[Branch::Empty; 2]], Vec::<u8>::new());
+    let mut nodes = vec![[Branch::Empty; 2]];
+    let mut data = Vec::<u8>::new();
     for (address, length, record) in networks {
         let (bits, length) = match address.parse::<IpAddr>().unwrap() {
             IpAddr::V4(address) => (u128::from(address.to_bits()), length + 96),

@@ -90,7 +90,8 @@ pub(crate) async fn respond(
     closing: CancellationToken,
 ) -> Response {
     let (parts, body) = request.into_parts();
-    let (protocol, version) = (Protocol::of(&parts), parts.version);
+    let protocol = Protocol::of(&parts);
+    let version = parts.version;
     let is_https = state.tls.is_some() || peer.forwards_https(&parts.headers);
     let url = state.config.public_url.as_ref().map(|urls| urls.for_request(&parts));
     let url = url.or_else(|| PublicUrl::of_request(&parts, is_https));

@@ -21,7 +21,9 @@ impl Origin {
     /// Splits a URL into its origin and its path, without a trailing slash.
     fn split(url: &str) -> Option<(Self, String)> {
         let uri: Uri = url.parse().ok().filter(|_| !url.contains(['@', '?', '#', '*']))?;
-        let (scheme, host, port) = (uri.scheme_str()?.to_ascii_lowercase(), uri.host()?, uri.port_u16());
+        let scheme = uri.scheme_str()?.to_ascii_lowercase();
+        let host = uri.host()?;
+        let port = uri.port_u16();
         // `Uri` ignores a port that it cannot parse, and any text between the host and the port.
         let authority = port.map_or_else(|| host.to_owned(), |port| format!("{host}:{port}"));
         if host.is_empty() || host.contains(',') || uri.authority()?.as_str() != authority {

@@ -109,7 +109,8 @@ impl Pacer {
 
     /// Each refused call is sent back behind the earlier ones, because a second refusal also costs CPU.
     fn retry_after(&self) -> Duration {
-        let (now, mut until) = (Instant::now(), self.backlog_until.lock());
+        let now = Instant::now();
+        let mut until = self.backlog_until.lock();
         let step = BACKLOG_PER_BATCH / u32::try_from(self.batch_size).unwrap_or(u32::MAX);
         let backlog = (until.saturating_duration_since(now) + step).min(BACKLOG_MAX);
         *until = now + backlog;
@@ -131,7 +132,8 @@ mod tests {
     /// When calls of the given lengths start, if all arrive at once at batches of two. Times are milliseconds on the
     /// paused clock, and a call of length 0 never waits.
     async fn starts(may_overtake: bool, lengths: &[u64]) -> Vec<u128> {
-        let (pacer, arrived) = (Pacer::new(2), Instant::now());
+        let pacer = Pacer::new(2);
+        let arrived = Instant::now();
         let call = |length: u64| async move {
             let started = arrived.elapsed().as_millis();
             if length > 0 {
@@ -165,7 +167,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_full_queue_refuses_calls_without_starting_them_and_can_be_overtaken() {
-        let (pacer, started) = (Pacer::new(1), Cell::new(0));
+        let pacer = Pacer::new(1);
+        let started = Cell::new(0);
         let call = || {
             started.set(started.get() + 1);
             pending::<()>()

@@ -131,7 +131,8 @@ impl AccountWatch {
         let has_caller = |sessions: &[pb::SessionRecord]| {
             sessions.iter().any(|record| is_caller(record) && session::is_key_current(claims, record))
         };
-        let (mut is_accepted, mut is_news) = (true, true);
+        let mut is_accepted = true;
+        let mut is_news = true;
         match &reply.event {
             Some(Event::Change(change)) => {
                 if let Some(own) = change.ended.iter().find(|ended| ended.session.as_ref().is_some_and(is_caller)) {

@@ -38,7 +38,8 @@ impl Call {
             request.home_region.clone_from(&self.state.config.home_region);
         }
         let Some(position) = Position::of(&request) else { return self.forward(encode(&request)).await };
-        let (state, now_ms) = (self.state.clone(), self.state.env.clock.monotonic_ms());
+        let state = self.state.clone();
+        let now_ms = self.state.env.clock.monotonic_ms();
         if let Some(reply) = state.nonces.get(&position, now_ms) {
             return Ok(Response::new(stream::iter([Ok(encode(&reply))]).boxed()));
         }
@@ -57,7 +58,8 @@ impl Call {
     pub(super) async fn start_recovery(&self, message: Bytes) -> CallResult {
         let owner = self.state.owners.authenticate(&self.headers, Purpose::Recover, &self.state.env).await?;
         owner.require(&require_proof(&message)?.account)?;
-        let (message, mut metadata) = (encode(&decode::<StartRecoveryRequest>(&message)?), self.metadata()?);
+        let message = encode(&decode::<StartRecoveryRequest>(&message)?);
+        let mut metadata = self.metadata()?;
         if let Owner::Of(_, Some(login_age_ms)) = owner {
             metadata.insert(LOGIN_AGE_METADATA, login_age_ms.into());
         }

@@ -262,7 +262,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_silent_stream_is_polled_only_when_it_starts_and_expires() {
         let activity = Activity::new(Timeouts { first_request: SOON, idle: SOON, headers: SOON, write: SOON });
-        let (_request, mut polls) = (activity.begin_request(false), 0);
+        let _request = activity.begin_request(false);
+        let mut polls = 0;
         let mut connection = poll_fn(|_| {
             polls += 1;
             Poll::<()>::Pending

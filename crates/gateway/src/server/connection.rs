@@ -90,7 +90,8 @@ impl Server {
     /// Serves the connection until it ends. This future lives as long, so whatever is large and brief is boxed.
     pub(super) async fn serve(self: Arc<Self>, tcp: TcpStream, peer: Peer, _permit: Permit) {
         // Each poll of a token takes its lock, so the connections do not share one.
-        let (draining, read) = (self.draining.child_token(), self.state.config.limits.read_timeout);
+        let draining = self.draining.child_token();
+        let read = self.state.config.limits.read_timeout;
         let secured = Box::pin(draining.run_until_cancelled(timeout(read, self.secure(tcp)))).await;
         let Some(Ok(Some((stream, is_http2)))) = secured else { return };
         // A proxy opens connections in advance, and fails a request that crosses the closing of an idle connection.
@@ -98,10 +99,14 @@ impl Server {
         let activity = Activity::new(Timeouts { first_request, idle, headers: read, write: WRITE_TIMEOUT });
         let io = TokioIo::new(TrackedStream::new(stream, activity.clone()));
         let closing = CancellationToken::new();
-        let (server, tracked, requests_closing) = (self.clone(), activity.clone(), closing.clone());
+        let server = self.clone();
+        let tracked = activity.clone();
+        let requests_closing = closing.clone();
         let service = hyper::service::service_fn(move |incoming: Request<Incoming>| {
             let in_progress = tracked.begin_request(incoming.version() == Version::HTTP_2);
-            let (state, routes, closing) = (server.state.clone(), server.routes.clone(), requests_closing.clone());
+            let state = server.state.clone();
+            let routes = server.routes.clone();
+            let closing = requests_closing.clone();
             // hyper keeps the space of this future for as long as the response's stream is open.
             Box::pin(async move {
                 let mut response = request::respond(state, routes, incoming.map(Body::new), peer, closing).await;
@@ -216,14 +221,16 @@ mod tests {
 
     /// A server that never calls its node.
     fn server() -> Arc<Server> {
-        let (config, env) = (Config::new(Ownership::OpenRegistration), kindred_client::env::real());
+        let config = Config::new(Ownership::OpenRegistration);
+        let env = kindred_client::env::real();
         let gateway = PublicGateway::new(config, Arc::new(Tcp), &["127.0.0.1:1".to_owned()], &env).unwrap();
         Server::new(gateway.0, axum::Router::new())
     }
 
     /// Checks that 200 silent connections are shut down all over `range`, on the paused clock.
     async fn check_closings(server: &Server, range: std::ops::RangeInclusive<Duration>) {
-        let (opened, never) = (Instant::now(), 2 * AGE_MAX);
+        let opened = Instant::now();
+        let never = 2 * AGE_MAX;
         let closing_age = async |_| {
             let supervision = Supervision {
                 draining: server.draining.child_token(),
@@ -231,7 +238,8 @@ mod tests {
                 activity: Activity::new(Timeouts { first_request: never, idle: never, headers: never, write: never }),
                 peer: Peer::new([192, 0, 2, 1].into(), &[]),
             };
-            let (connection, mut age) = (pin!(pending::<()>()), None);
+            let connection = pin!(pending::<()>());
+            let mut age = None;
             server.supervise(connection, |_| age = Some(opened.elapsed()), &supervision).await;
             assert!(supervision.closing.is_cancelled());
             age.unwrap()

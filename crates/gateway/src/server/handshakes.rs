@@ -35,7 +35,8 @@ impl Handshakes {
     }
 
     fn join(self: &Arc<Self>) -> oneshot::Receiver<Turn> {
-        let ((sender, receiver), mut queue) = (oneshot::channel(), self.0.lock());
+        let (sender, receiver) = oneshot::channel();
+        let mut queue = self.0.lock();
         while queue.waiting.front().is_some_and(oneshot::Sender::is_closed) {
             queue.waiting.pop_front();
         }
@@ -80,10 +81,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_wave_runs_newest_first_and_behind_other_work() {
-        let (handshakes, order) = (Handshakes::new(1), Arc::new(Mutex::new(Vec::new())));
+        let handshakes = Handshakes::new(1);
+        let order = Arc::new(Mutex::new(Vec::new()));
         let mut tasks = tokio::task::JoinSet::new();
         for number in 1..=5 {
-            let (handshakes, order) = (handshakes.clone(), order.clone());
+            let handshakes = handshakes.clone();
+            let order = order.clone();
             tasks.spawn(async move { handshakes.run(|| order.lock().push(number)).await });
         }
         let other = order.clone();

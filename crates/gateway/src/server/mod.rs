@@ -42,7 +42,8 @@ pub(crate) async fn run(
     routes: axum::Router,
     shutdown: impl Future<Output = ()>,
 ) {
-    let (listener, server) = (LoggingListener { listener, is_failing: false }, Server::new(state.clone(), routes));
+    let listener = LoggingListener { listener, is_failing: false };
+    let server = Server::new(state.clone(), routes);
     let mut connections = accept_until(listener, None, shutdown, |_, (stream, address), connections| {
         let peer = Peer::new(address.ip(), &state.config.trusted_proxies);
         let Ok(permit) = state.quotas.connections.acquire((!peer.is_trusted).then_some(Holder::address(peer.address)))

@@ -43,7 +43,8 @@ impl ServerTls {
 
     /// Reads the files every few seconds and on `trigger`, until dropped. A repeated error is logged once.
     pub async fn reload_loop(&self, trigger: &Notify) {
-        let (listener, mut last_error) = (self.listener, None);
+        let listener = self.listener;
+        let mut last_error = None;
         loop {
             let _ = timeout(RELOAD_INTERVAL, trigger.notified()).await;
             let error = match read(&self.files) {

@@ -116,7 +116,8 @@ impl Names {
     pub(crate) const UNLISTED: Name = Name::MAX;
 
     pub(crate) fn new<'a>(segments: impl Iterator<Item = &'a Segment>) -> Self {
-        let (mut texts, mut policies) = (std::collections::BTreeSet::from([CANDIDATE]), Vec::new());
+        let mut texts = std::collections::BTreeSet::from([CANDIDATE]);
+        let mut policies = Vec::new();
         for it in segments {
             let labels = [&it.platform, &it.app_version, &it.approver_platform, &it.approver_app_version];
             let reasons = it.failures.iter().chain(&it.declined).chain(&it.unfinished).map(|count| &count.reason);

@@ -97,7 +97,8 @@ impl Analysis {
 
     /// Without `has_groups`, only the whole service can have a fault.
     pub(crate) fn fit(&self, outcome: Outcome, set_aside: Option<u32>, has_groups: bool) -> Model {
-        let (snapshot, names) = (&self.snapshot, &self.names);
+        let snapshot = &self.snapshot;
+        let names = &self.names;
         let mut sample = Sample::new(names, snapshot.finest_segments(), outcome, set_aside);
         let past_segments = if sample.cells.is_empty() { &[] } else { snapshot.baseline.segments.as_slice() };
         let past = Sample::new(names, past_segments, outcome, None);
@@ -126,7 +127,8 @@ impl Analysis {
 
     /// Whether any of the `shorter` windows shows that the fault in `group` of this one's `model` has ended.
     pub(crate) fn has_ended(&self, model: &Model, group: &Group, shorter: &[&Self]) -> bool {
-        let (all, inside) = (model.sample.tally(|_| true), model.sample.tally(|key| group.contains(key)));
+        let all = model.sample.tally(|_| true);
+        let inside = model.sample.tally(|key| group.contains(key));
         let usual = model.excess(group, |_| true).expected * inside.attempts;
         shorter.iter().any(|recent| {
             let same = Group::new(|it| Some(recent.names.number(self.names.text(group.get(it)?))));

@@ -82,7 +82,8 @@ impl Regression {
         let outcomes = sample.cells.iter().map(|cell| {
             let attempts = cell.tally.attempts;
             let weight = attempts / (1.0 + (attempts - 1.0) * INTRA_CELL_CORRELATION);
-            let (rate, usual) = (cell.tally.rate(), libm::round((1.0 - cell.usual) * USUAL_STEPS).max(1.0));
+            let rate = cell.tally.rate();
+            let usual = libm::round((1.0 - cell.usual) * USUAL_STEPS).max(1.0);
             Outcomes { successes: weight * (1.0 - rate), failures: weight * rate, usual: usual / USUAL_STEPS }
         });
         let best = Fit { faults: Vec::new(), survival: Vec::new(), score: 0.0 };
@@ -178,7 +179,8 @@ impl Regression {
 
     /// Compares the cells' pooled failures with those that `survival` predicts on top of their usual ones.
     fn excess(&self, cells: impl Iterator<Item = usize>, survival: impl Fn(usize) -> f64) -> Excess {
-        let (mut pooled, mut predicted) = (Outcomes::default(), 0.0);
+        let mut pooled = Outcomes::default();
+        let mut predicted = 0.0;
         for cell in cells {
             let Outcomes { successes, failures, usual } = self.outcomes[cell];
             pooled.successes += successes;
@@ -186,7 +188,8 @@ impl Regression {
             predicted += (successes + failures) * usual * survival(cell);
         }
         let attempts = (pooled.successes + pooled.failures).max(EPSILON);
-        let (observed, predicted) = (pooled.successes / attempts, predicted / attempts);
+        let observed = pooled.successes / attempts;
+        let predicted = predicted / attempts;
         let gain = pooled.log_likelihood(observed) - pooled.log_likelihood(predicted);
         Excess { expected: 1.0 - predicted, rate: predicted - observed, gain }
     }
@@ -241,7 +244,8 @@ fn maximize(patterns: &[(u32, Outcomes)], faults: usize, shared_min: f64) -> (Ve
             let affected = patterns.iter().filter(|(mask, _)| mask & (1 << bit) != 0);
             let affected: Vec<_> =
                 affected.map(|&(mask, seen)| (seen.usual * product(&survival, mask ^ (1 << bit)), seen)).collect();
-            let (mut low, mut high) = (if bit == 0 { shared_min } else { 0.0 }, 1.0);
+            let mut low = if bit == 0 { shared_min } else { 0.0 };
+            let mut high = 1.0;
             for _ in 0..BISECTIONS {
                 let middle = f64::midpoint(low, high);
                 let slope = |&(rest, seen): &(f64, Outcomes)| {

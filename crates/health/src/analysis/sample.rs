@@ -166,7 +166,8 @@ impl Sample {
 
     /// The share of the selected cells' failures that each reason has.
     pub(crate) fn reasons(&self, selects: impl Fn(&Group) -> bool) -> BTreeMap<Name, f64> {
-        let (failures, mut shares) = (self.tally(&selects).failures.max(1.0), BTreeMap::new());
+        let failures = self.tally(&selects).failures.max(1.0);
+        let mut shares = BTreeMap::new();
         for (name, count) in self.cells.iter().filter(|cell| selects(&cell.key)).flat_map(|cell| &cell.reasons) {
             *shares.entry(*name).or_default() += count / failures;
         }

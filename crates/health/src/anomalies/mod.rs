@@ -49,7 +49,8 @@ pub fn detect(windows: &[&Analysis]) -> Vec<Anomaly> {
 }
 
 fn of_outcome(window: &Analysis, outcome: Outcome, shorter: &[&Analysis]) -> Vec<Anomaly> {
-    let (model, all) = (window.model(outcome), Group::default());
+    let model = window.model(outcome);
+    let all = Group::default();
     let current = |model: &Model| {
         let groups = model.regression.faults().map(|fault| fault.group).chain([all]);
         let anomalies = groups.filter_map(|group| Some((group, judge(window, model, &group)?)));
@@ -65,19 +66,23 @@ fn of_outcome(window: &Analysis, outcome: Outcome, shorter: &[&Analysis]) -> Vec
     }
     // One source is no evidence against a group, so none is named.
     let (count, total) = model.sample.tally(|_| true).shown();
-    let (dimension, value, platform) = ("all".to_owned(), String::new(), String::new());
+    let dimension = "all".to_owned();
+    let value = String::new();
+    let platform = String::new();
     let first = current(&window.fit(outcome, None, true)).into_iter().next();
     let expected = |it: &Anomaly| (it.expected as f64 * total as f64 / it.total.max(1) as f64) as u64;
     Vec::from_iter(first.map(|it| Anomaly { dimension, value, platform, count, total, expected: expected(&it), ..it }))
 }
 
 fn judge(window: &Analysis, model: &Model, group: &Group) -> Option<Anomaly> {
-    let (is_service, window_seconds) = (*group == Group::default(), window.snapshot.window_seconds);
+    let is_service = *group == Group::default();
+    let window_seconds = window.snapshot.window_seconds;
     let is_inside = |key: &Group| match is_service {
         true => !model.regression.faults().any(|fault| fault.group.contains(key)),
         false => group.contains(key),
     };
-    let (tally, excess) = (model.sample.tally(is_inside), model.excess(group, is_inside));
+    let tally = model.sample.tally(is_inside);
+    let excess = model.excess(group, is_inside);
     let excess_min = match (model.knows_usual, is_service) {
         // The expected rate of the whole service already allows for drift.
         (true, true) => EXCESS_MIN / 2.0,
@@ -93,7 +98,8 @@ fn judge(window: &Analysis, model: &Model, group: &Group) -> Option<Anomaly> {
         return None;
     }
     let (reason, _) = model.sample.reasons(is_inside).into_iter().max_by(|a, b| a.1.total_cmp(&b.1))?;
-    let (reason, (dimension, value)) = (window.names.text(reason), window.names.label(group));
+    let reason = window.names.text(reason);
+    let (dimension, value) = window.names.label(group);
     let keys = || model.sample.cells.iter().map(|cell| cell.key).filter(is_inside);
     if POLICY_REFUSALS.contains(&reason) && keys().any(|key| key.get(Dimension::Candidate).is_none()) {
         return None;

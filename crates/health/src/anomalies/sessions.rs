@@ -45,14 +45,15 @@ fn activity(segments: &[Segment], sessions: &[SessionCount]) -> f64 {
 }
 
 fn wave(window: &Analysis, shorter: &[&Analysis], event: SessionEvent, reason: &str) -> Option<Anomaly> {
-    let (snapshot, past) = (&window.snapshot, &window.snapshot.baseline);
+    let snapshot = &window.snapshot;
+    let past = &window.snapshot.baseline;
     let is_kind = |count: &&SessionCount| count.event == event && count.reason == reason;
     let counts = || snapshot.sessions.iter().filter(is_kind);
     // Without links there is no telling a shared proxy from a single user. Sign-outs at least need a session.
     let set_aside = to_set_aside(counts().map(|count| &count.sources), window.links(), &snapshot.link_sources)
         .filter(|_| window.links() > 0 || event != SessionEvent::SignedOut);
-    let (active, was_active) =
-        (activity(&snapshot.segments, &snapshot.sessions), activity(&past.segments, &past.sessions));
+    let active = activity(&snapshot.segments, &snapshot.sessions);
+    let was_active = activity(&past.segments, &past.sessions);
     let scale = (f64::from(snapshot.window_seconds) / past.seconds.max(1) as f64).max(active / was_active.max(1.0));
     let mut apps = ByApp::new();
     for it in counts() {

@@ -53,7 +53,8 @@ pub(super) struct Attribution<'a> {
 
 impl<'a> Attribution<'a> {
     pub fn new(analysis: &'a Analysis, outcome: Outcome, report: &'a Report) -> Self {
-        let (model, error) = (analysis.model(outcome), analysis.names.number(&report.error));
+        let model = analysis.model(outcome);
+        let error = analysis.names.number(&report.error);
         let client = Group::new(|dimension| {
             let is_listed = |name: Name| model.sample.cells.iter().any(|cell| cell.key.get(dimension) == Some(name));
             let stated = stated(report, dimension).filter(|text| !text.is_empty())?;
@@ -130,7 +131,8 @@ impl<'a> Attribution<'a> {
         let background = self.same_error_share(|key| self.is_unaffected(key)) + ERROR_SMOOTHING;
         let usual = self.model.sample.tally(|key| self.is_unaffected(key)).rate();
         let faults = self.faults().filter_map(|Fault { group, effect }| {
-            let (exposure, share) = (self.exposure(&group), self.same_error_share(|key| group.contains(key)));
+            let exposure = self.exposure(&group);
+            let share = self.same_error_share(|key| group.contains(key));
             let weight = exposure * effect * (share + ERROR_SMOOTHING);
             let is_likely = weight > usual * background;
             // A client that only waited, or was signed out, does not know how the server saw its attempt.

@@ -128,7 +128,8 @@ impl Conclusion {
             dimension => place(dimension),
         };
         let doubt = rival.map(|rival| format!(" The figures also fit a problem {}.", place(&rival)));
-        let (place, doubt) = (place(group), doubt.unwrap_or_default());
+        let place = place(group);
+        let doubt = doubt.unwrap_or_default();
         let message = format!("{activity} {place}: {failures} of {attempts} recent {counted}.{doubt} {next_step}");
         Self::new(cause, advice, &message).about(attribution.analysis.names.label(group).1, device)
     }

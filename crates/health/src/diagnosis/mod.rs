@@ -62,7 +62,8 @@ pub fn diagnose_recent(windows: &[&Analysis], report: &Report) -> Diagnosis {
     };
     let trouble = Trouble { fault, wave: wave(windows, report, kind), snapshot, incidents: &incidents };
     let Conclusion { cause, subject, device, advice, message } = conclude(report, kind, &best, trouble);
-    let (evidence, is_partial) = (best.evidence(), !snapshot.nodes_missing.is_empty());
+    let evidence = best.evidence();
+    let is_partial = !snapshot.nodes_missing.is_empty();
     Diagnosis { cause, subject, advice, message, evidence, incidents, is_partial, device: device.to_owned() }
 }
 

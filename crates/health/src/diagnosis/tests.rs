@@ -23,7 +23,9 @@ fn service(attempts_per_platform: u64) -> Snapshot {
             for (policy_version, cohort, quarters) in [(1, Cohort::Control, 3), (2, Cohort::Candidate, 1)] {
                 let tenths = if (region == "eu") == (version == "2.0") { 9 } else { 1 };
                 let linked = attempts_per_platform * tenths * quarters / 40;
-                let (region, platform, app_version) = (region.into(), platform.into(), version.into());
+                let region = region.into();
+                let platform = platform.into();
+                let app_version = version.into();
                 let segment = Segment { region, platform, app_version, policy_version, cohort, ..Segment::default() };
                 segments.push(Segment { linked, ..segment });
             }
@@ -135,7 +137,8 @@ fn a_rollout_is_named_only_for_clients_that_may_be_in_it() {
 fn a_rollout_that_the_guardrail_stopped_early_is_still_named() {
     let mut snapshot = service(100);
     snapshot.segments.retain(|segment| segment.cohort == Cohort::Control);
-    let (count, like) = (crate::guardrail::CANDIDATE_FAILURES_MIN, snapshot.segments[0].clone());
+    let count = crate::guardrail::CANDIDATE_FAILURES_MIN;
+    let like = snapshot.segments[0].clone();
     let failures = vec![ReasonCount::new(Stage::Open, "CLIENT_OUTDATED", count)];
     snapshot.segments.push(Segment { policy_version: 2, cohort: Cohort::Candidate, linked: 0, failures, ..like });
     check(&snapshot, &report("CLIENT_OUTDATED eu web 1.0 2"), Rollout, "2");
@@ -219,7 +222,9 @@ fn history_reports_are_judged_by_handoffs() {
 fn placeholder_segments_are_never_named() {
     let add = |name: &str, reason: &str| {
         let failures = vec![ReasonCount::new(Stage::Scan, reason, 3_000)];
-        let (region, platform, app_version) = ("eu".into(), name.into(), name.into());
+        let region = "eu".into();
+        let platform = name.into();
+        let app_version = name.into();
         let mut snapshot = service(1_000);
         snapshot.segments.push(Segment { region, platform, app_version, failures, ..Segment::default() });
         snapshot
@@ -269,7 +274,9 @@ fn nothing_is_local_and_nobody_relinks_during_a_fault_or_an_incident() {
 fn with_approvers(mut snapshot: Snapshot) -> Snapshot {
     for segment in std::mem::take(&mut snapshot.segments) {
         for (version, home) in [("8.0", "eu"), ("8.0", "ap"), ("8.1", "eu"), ("8.1", "ap")] {
-            let (approver_platform, approver_app_version, home_region) = ("ios".into(), version.into(), home.into());
+            let approver_platform = "ios".into();
+            let approver_app_version = version.into();
+            let home_region = home.into();
             let part = Segment { linked: segment.linked / 4, failures: Vec::new(), ..segment.clone() };
             snapshot.segments.push(Segment { approver_platform, approver_app_version, home_region, ..part });
         }
@@ -313,7 +320,8 @@ fn a_platform_that_always_fails_more_often_has_no_fault_until_it_gets_worse() {
 fn one_source_cannot_get_a_version_blamed() {
     let mut snapshot = service(1_000);
     for segment in snapshot.segments.iter_mut().filter(|segment| segment.app_version == "2.0") {
-        let (count, sources) = (segment.linked / 2, Sources([(7, segment.linked / 2)].into()));
+        let count = segment.linked / 2;
+        let sources = Sources([(7, segment.linked / 2)].into());
         segment.failures.push(ReasonCount { sources, ..ReasonCount::new(Stage::Approve, "PROOF_INVALID", count) });
     }
     check(&snapshot, &report("TIMEOUT eu web 2.0"), LocalNetwork, "");
@@ -341,7 +349,8 @@ fn a_failing_service_is_never_called_healthy_even_if_no_cause_can_be_named() {
 fn an_app_that_denies_every_scan_is_named_instead_of_the_owner() {
     let segment = |version: &str, approved, denied| {
         let declined = vec![ReasonCount::new(Stage::Approve, DENIED, denied)];
-        let (approver_platform, approver_app_version) = ("ios".into(), version.into());
+        let approver_platform = "ios".into();
+        let approver_app_version = version.into();
         Segment { approver_platform, approver_app_version, approved, declined, ..Segment::default() }
     };
     let with = |second| Snapshot { segments: vec![segment("8.0", 95, 5), second], ..Snapshot::default() };
@@ -363,7 +372,8 @@ fn noise_rarely_changes_the_answer() {
     ];
     for (cause, selects) in cases {
         let mut is_right = || {
-            let (mut snapshot, effect) = (service(rng.random_range(100..3_000)), rng.random_range(0.2..0.9));
+            let mut snapshot = service(rng.random_range(100..3_000));
+            let effect = rng.random_range(0.2..0.9);
             for segment in &mut snapshot.segments {
                 let survival = rng.random_range(0.95..0.99) * if selects(segment) { 1.0 - effect } else { 1.0 };
                 let attempts = segment.attempts();
@@ -390,7 +400,8 @@ fn any_input_gives_finite_figures_and_safe_advice() {
         for _ in 0..pick(12) {
             let [region, platform, app_version] = [(); 3].map(|()| NAMES[pick(6)].to_owned());
             let [linked, history_complete, count, policy_version] = [(); 4].map(|()| COUNTS[pick(6)]);
-            let (stage, reason) = ([Stage::Open, Stage::History][pick(2)], ERRORS[pick(7)].to_owned());
+            let stage = [Stage::Open, Stage::History][pick(2)];
+            let reason = ERRORS[pick(7)].to_owned();
             let failures = vec![ReasonCount::new(stage, &reason, count); pick(3)];
             let segment = Segment { region, platform, app_version, policy_version, ..Segment::default() };
             snapshot.segments.push(Segment { linked, history_complete, failures, ..segment });

@@ -45,7 +45,8 @@ pub struct Verdict {
 /// Tests a stage that gives the candidate `percent` of its devices, in a rollout of `stages` stages. It may be called
 /// any number of times as the counts grow.
 pub fn evaluate(counts: Counts, percent: u32, stages: u32) -> Verdict {
-    let (candidate, control) = (counts.candidate_failures as f64, counts.control_failures as f64);
+    let candidate = counts.candidate_failures as f64;
+    let control = counts.control_failures as f64;
     let candidate_attempts = candidate.max(counts.candidate_attempts as f64);
     let attempts = candidate_attempts + control.max(counts.control_attempts as f64);
     // An arm that makes more attempts than its share also has more failures. Assuming a larger share only lowers the

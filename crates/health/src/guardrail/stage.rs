@@ -78,7 +78,8 @@ pub fn assess(trial: &TrialCounts, plan: &StagePlan<'_>) -> Assessment {
     let harm = strongest.filter(|test| e_value >= threshold && test.1.candidate_failures >= CANDIDATE_FAILURES_MIN);
 
     let (expected_refusals, devices) = refusals(arms[0], is_expected, None);
-    let (set_aside, no_control) = (busiest(Outcome::LinkFailed, true), Segment::default());
+    let set_aside = busiest(Outcome::LinkFailed, true);
+    let no_control = Segment::default();
     let by_platform = trial.candidate.platforms.iter();
     let by_platform = by_platform.map(|(name, it)| [it, trial.control.platforms.get(name).unwrap_or(&no_control)]);
     let busiest_links = link_sources.0.values().copied().max().unwrap_or_default();
@@ -125,7 +126,8 @@ fn refusals(arm: &Segment, is_expected: impl Fn(&ReasonCount) -> bool, set_aside
         let reasons = Outcome::LinkFailed.reasons(arm).filter(|reason| is_expected(reason));
         count(reasons.filter(|reason| (reason.stage == Stage::Open) == is_opening), set_aside)
     };
-    let (early, late) = (at(true), at(false));
+    let early = at(true);
+    let late = at(false);
     let refused = early.saturating_add(late);
     (refused, refused.saturating_add(if early >= late { arm.opened.saturating_sub(late) } else { arm.linked }))
 }

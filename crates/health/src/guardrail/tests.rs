@@ -18,7 +18,8 @@ fn pick<T: Copy>(rng: &mut StdRng, values: &[T]) -> T {
 }
 
 fn counts(candidate: (u64, u64), control: (u64, u64)) -> Counts {
-    let ((candidate_failures, candidate_attempts), (control_failures, control_attempts)) = (candidate, control);
+    let (candidate_failures, candidate_attempts) = candidate;
+    let (control_failures, control_attempts) = control;
     Counts { candidate_attempts, candidate_failures, control_attempts, control_failures }
 }
 
@@ -38,7 +39,8 @@ fn is_rolled_back(totals: Counts, percent: u32, stages: u32) -> bool {
 /// The attempts and failures of some devices. One that fails does so again with probability 1/2, up to `tries` times.
 fn outcomes(rng: &mut StdRng, devices: u64, rate: f64, tries: u32) -> (u64, u64) {
     let first = binomial(rng, devices, rate);
-    let (mut failing, mut failures) = (first, first);
+    let mut failing = first;
+    let mut failures = first;
     for _ in 1..tries {
         failing = binomial(rng, failing, 0.5);
         failures += failing;
@@ -53,7 +55,8 @@ fn is_healthy_rollout_halted(rng: &mut StdRng, tries: u32) -> bool {
     let devices_max = pick(rng, &[5, 50, 500, 5_000]);
     (0..stages).any(|_| {
         let percent = pick(rng, &[1, 5, 10, 25, 50, 75, 95]);
-        let (mut totals, mut rate) = (Counts::default(), baseline);
+        let mut totals = Counts::default();
+        let mut rate = baseline;
         (0..rng.random_range(10..60)).any(|_| {
             // Outages of any severity begin and end, and hit both arms.
             if rng.random_bool(0.05) {
@@ -115,7 +118,8 @@ fn losses_are_detected() {
         for (loss, p95_max) in [(0.05, 3_000), (0.2, 350), (1.0, 40)] {
             let mut runs: Vec<_> = (0..400).map(|_| attempts_to_detect(&mut rng, loss, percent)).collect();
             runs.sort_unstable();
-            let (median, p95) = (runs[199], runs[379]);
+            let median = runs[199];
+            let p95 = runs[379];
             table += &format!("  loss {:3.0} %: {median:4} {p95:4}", loss * 100.0);
             assert!(p95 <= p95_max, "{table}");
         }
@@ -148,7 +152,8 @@ fn any_counts_give_a_finite_verdict() {
     let mut rng = StdRng::seed_from_u64(1);
     for _ in 0..5_000 {
         let [a, b, c, d] = [(); 4].map(|()| pick(&mut rng, &[0, 1, 1_000, u64::MAX]));
-        let (percent, stages) = (pick(&mut rng, &[0, 1, 95, 100, u32::MAX]), pick(&mut rng, &[0, 1, u32::MAX]));
+        let percent = pick(&mut rng, &[0, 1, 95, 100, u32::MAX]);
+        let stages = pick(&mut rng, &[0, 1, u32::MAX]);
         let verdict = evaluate(counts((a, b), (c, d)), percent, stages);
         assert!(verdict.e_value.is_finite() && verdict.e_value >= 0.0 && verdict.threshold >= 100.0, "{verdict:?}");
     }
@@ -210,7 +215,8 @@ fn refusals_are_not_capped_while_a_node_counts_no_tickets() {
 fn owners_who_deny_or_give_up_in_both_arms_rarely_halt_a_rollout() {
     let mut rng = StdRng::seed_from_u64(1);
     let mut is_halted = || {
-        let (percent, mut trial) = (pick(&mut rng, &[5, 25, 50]), TrialCounts::default());
+        let percent = pick(&mut rng, &[5, 25, 50]);
+        let mut trial = TrialCounts::default();
         let plan = StagePlan { percent, stages: 1, expected_reasons: &[], selects_old_versions: false };
         (0..30).any(|_| {
             let candidates = binomial(&mut rng, 200, f64::from(percent) / 100.0);

@@ -34,7 +34,8 @@ impl History {
         };
         let total = |period| sum(self.renewals(node, period).iter().map(|count| count.count)) as f64;
         let (earlier, later) = windows(now_ms.saturating_sub(DAY_MS));
-        let (earlier, later) = (total(earlier) / EARLIER_WINDOWS as f64, total(later));
+        let earlier = total(earlier) / EARLIER_WINDOWS as f64;
+        let later = total(later);
         let trend = if later < earlier { later / earlier } else { 1.0 };
         let mut expected = self.renewals(node, windows(now_ms).0);
         expected.iter_mut().for_each(|it| it.count = (it.count as f64 * trend / EARLIER_WINDOWS as f64) as u64);

@@ -118,7 +118,8 @@ impl History {
 
     fn counts(&self, node: &str, period: Range<u64>) -> Snapshot {
         let parts = self.snapshots(node, period.clone()).map(|mut part| {
-            let (step_ms, to_end_ms) = (step_ms(&period), i128::from(period.end) - i128::from(part.taken_at_ms));
+            let step_ms = step_ms(&period);
+            let to_end_ms = i128::from(period.end) - i128::from(part.taken_at_ms);
             part.series.retain_mut(|interval| {
                 let Ok(age_ms) = u64::try_from(to_end_ms + 1_000 * i128::from(interval.age_seconds)) else {
                     return false;
@@ -190,8 +191,8 @@ fn detailed_since_ms(now_ms: u64) -> u64 {
 
 fn identify(bytes: &[u8]) -> Option<RecordId> {
     let record = (bytes.len() <= RECORD_BYTES_MAX).then(|| pb::Snapshot::decode(bytes).ok())??;
-    let ([node], length_ms) =
-        (<[_; 1]>::try_from(record.nodes_reporting).ok()?, 1_000 * u64::from(record.window_seconds));
+    let [node] = <[_; 1]>::try_from(record.nodes_reporting).ok()?;
+    let length_ms = 1_000 * u64::from(record.window_seconds);
     let start_ms = record.taken_at_ms.checked_sub(length_ms)?;
     let is_aligned = [MINUTE_MS, QUARTER_MS].contains(&length_ms) && start_ms.is_multiple_of(length_ms);
     is_aligned.then_some(RecordId { node, start_ms, end_ms: record.taken_at_ms })

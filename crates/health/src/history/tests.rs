@@ -30,7 +30,8 @@ fn query(holders: &[&History], period: Range<u64>, now_ms: u64) -> Snapshot {
 
 #[test]
 fn downsampling_keeps_every_count_for_eight_days() {
-    let (mut history, end_ms) = (History::default(), START_MS + 9 * DAY_MS);
+    let mut history = History::default();
+    let end_ms = START_MS + 9 * DAY_MS;
     for at_ms in (START_MS..end_ms).step_by(5 * MINUTE_MS as usize) {
         save_minute(&mut history, "a", at_ms, 2);
         history.compact("a", at_ms);
@@ -40,7 +41,8 @@ fn downsampling_keeps_every_count_for_eight_days() {
     for (period, minutes) in [(end_ms - 8 * DAY_MS..end_ms, 8 * 288), (end_ms - 60 * MINUTE_MS..end_ms, 12), (0..1, 0)]
     {
         let found = query(&[&history], period, end_ms);
-        let (all, charted) = (total(&found.segments), sum(found.series.iter().map(|interval| interval.linked)));
+        let all = total(&found.segments);
+        let charted = sum(found.series.iter().map(|interval| interval.linked));
         assert_eq!((all.linked, charted, all.failed()), (2 * minutes, 2 * minutes, minutes));
         assert!(found.series.len() as u64 <= SERIES_MAX);
     }
@@ -64,7 +66,8 @@ fn copies_count_once_and_stand_in_for_a_lost_node() {
     (0..20).for_each(|minute| save_minute(&mut a, "a", START_MS + minute * MINUTE_MS, 1));
     save_minute(&mut b, "b", START_MS, 1);
     save_minute(&mut wiped, "a", START_MS + 19 * MINUTE_MS, 1);
-    let (minutes, now_ms) = (a.records().clone(), START_MS + DAY_MS);
+    let minutes = a.records().clone();
+    let now_ms = START_MS + DAY_MS;
     a.compact("a", now_ms);
     // The quarters arrive between two deliveries of their minutes.
     for record in minutes.values().chain(a.records().values()).chain(minutes.values()) {
@@ -81,8 +84,10 @@ fn copies_beyond_the_limit_go_oldest_first() {
     let mut history = History::default();
     save_minute(&mut history, "own", START_MS, 1);
     for number in 0..3_500 {
-        let (nodes_reporting, nodes_missing) = (vec![format!("n{}", number % 7)], vec!["x".repeat(16_000)]);
-        let (taken_at_ms, window_seconds) = (START_MS + (number + 1) * MINUTE_MS, 60);
+        let nodes_reporting = vec![format!("n{}", number % 7)];
+        let nodes_missing = vec!["x".repeat(16_000)];
+        let taken_at_ms = START_MS + (number + 1) * MINUTE_MS;
+        let window_seconds = 60;
         let copy = pb::Snapshot { taken_at_ms, window_seconds, nodes_reporting, nodes_missing, ..Default::default() };
         assert!(history.insert(&copy.encode_to_vec()));
     }
@@ -95,7 +100,8 @@ fn copies_beyond_the_limit_go_oldest_first() {
 
 #[test]
 fn a_damaged_record_is_refused_or_harmless() {
-    let (mut original, mut rng) = (History::default(), StdRng::seed_from_u64(1));
+    let mut original = History::default();
+    let mut rng = StdRng::seed_from_u64(1);
     save_minute(&mut original, "a", START_MS, 2);
     let mut refused = 0;
     for _ in 0..3_000 {

@@ -48,7 +48,8 @@ pub struct SegmentKey {
 
 impl SegmentKey {
     pub fn new(region: &str, (platform, app_version): (&str, &str), policy_version: u64, cohort: Cohort) -> Self {
-        let (platform, app_version) = (label(platform), label(app_version));
+        let platform = label(platform);
+        let app_version = label(app_version);
         let (home_region, approver) = Default::default();
         Self { region: region.to_owned(), platform, app_version, policy_version, cohort, home_region, approver }
     }

@@ -62,7 +62,8 @@ impl Observation {
             Self::Unfinished(stage, reason) => merge::add_reason(&mut counts.unfinished, &one(stage, reason)),
             Self::ScanDue => counts.scans_due += 1,
             Self::Latency { stage, ms } => {
-                let (buckets, bucket) = (counts.latency.entry(stage).or_default(), latency::bucket(ms));
+                let buckets = counts.latency.entry(stage).or_default();
+                let bucket = latency::bucket(ms);
                 buckets.resize(buckets.len().max(bucket + 1), 0);
                 buckets[bucket] += 1;
             }

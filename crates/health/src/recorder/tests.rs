@@ -116,7 +116,8 @@ fn old_intervals_are_dropped() {
 fn merging_nodes_equals_counting_on_one() {
     for (seed, versions) in [(1, 5), (2, 40), (3, 5_000)] {
         let mut rng = StdRng::seed_from_u64(seed);
-        let (mut single, mut nodes) = (Recorder::default(), <[Recorder; 3]>::default());
+        let mut single = Recorder::default();
+        let mut nodes = <[Recorder; 3]>::default();
         let mut expected = Segment::default();
         for now_ms in (0..200_000).step_by(50) {
             let key = key(["web", "ios"][rng.random_range(0..2)], &rng.random_range(0..versions).to_string());
@@ -126,7 +127,8 @@ fn merging_nodes_equals_counting_on_one() {
             nodes[rng.random_range(0..3)].record(now_ms, &key, &observations);
         }
         let snapshot = |recorder: &Recorder| recorder.windows().snapshot(200_000, 300);
-        let (merged, single) = (merge::merge(nodes.iter().map(snapshot)), snapshot(&single));
+        let merged = merge::merge(nodes.iter().map(snapshot));
+        let single = snapshot(&single);
         assert_eq!(merged, merge::merge(nodes.iter().rev().map(snapshot)), "seed {seed}");
         assert_eq!((total(&merged), &merged.series), (expected, &single.series), "seed {seed}");
         assert!(merged.segments.len() <= SNAPSHOT_SEGMENTS_MAX + 2, "seed {seed}");
@@ -192,7 +194,8 @@ fn quantiles_are_within_a_factor_of_two() {
     assert!(latency::quantile_ms(&[u64::MAX; 100], 0.99).is_some());
     let mut rng = StdRng::seed_from_u64(5);
     for _ in 0..200 {
-        let (count, scale) = (rng.random_range(1..200), 2_u64 << rng.random_range(0..20));
+        let count = rng.random_range(1..200);
+        let scale = 2_u64 << rng.random_range(0..20);
         let mut samples: Vec<u64> = (0..count).map(|_| rng.random_range(1..scale)).collect();
         samples.sort_unstable();
         let mut buckets = [0; latency::BUCKETS];

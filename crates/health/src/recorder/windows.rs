@@ -57,7 +57,8 @@ impl<const INTERVAL_SECONDS: u32, const SPAN_SECONDS: u32> Ring<INTERVAL_SECONDS
 
     /// The interval that holds `at_ms`, and `older` intervals before it.
     fn snapshot(&self, at_ms: u64, older: u32) -> Snapshot {
-        let (mut total, mut series) = (Slice::default(), Vec::new());
+        let mut total = Slice::default();
+        let mut series = Vec::new();
         for age in (0..=older).rev() {
             let slice = Self::number(at_ms).checked_sub(age.into()).and_then(|number| self.0.get(&number));
             let slice = slice.cloned().unwrap_or_default();

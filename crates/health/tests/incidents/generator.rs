@@ -96,7 +96,8 @@ pub fn generate(rng: &mut StdRng, kind: Kind) -> Incident {
     if kind == Kind::SmallFault || (is_subtle && rng.random_bool(0.5)) {
         faults[0].loss = rng.random_range(0.03..0.1);
     }
-    let (worse, excess) = (world.any_group(rng).platform, rng.random_range(0.03..0.1));
+    let worse = world.any_group(rng).platform;
+    let excess = rng.random_range(0.03..0.1);
     let is_worse = |group: &Group| kind == Kind::WorsePlatform && group.platform == worse;
     world.groups.iter_mut().filter(|group| is_worse(group)).for_each(|group| group.background += excess);
     let mut snapshot = world.observe(rng, attempts, &faults);
@@ -198,7 +199,9 @@ fn partial_fault(rng: &mut StdRng, world: &mut World, dimensions: usize) -> Faul
 
 fn confounded_fault(rng: &mut StdRng, world: &mut World) -> Fault {
     let Group { region, platform, version, .. } = world.any_group(rng);
-    let (region, platform, version) = (Scope::Region(region), Scope::Platform(platform), Scope::Version(version));
+    let region = Scope::Region(region);
+    let platform = Scope::Platform(platform);
+    let version = Scope::Version(version);
     let pairs = [
         (version.clone(), region.clone()),
         (version.clone(), platform.clone()),
@@ -208,7 +211,8 @@ fn confounded_fault(rng: &mut StdRng, world: &mut World) -> Fault {
         (Scope::Rollout, region),
         (Scope::Rollout, platform),
     ];
-    let ((faulty, host), share) = (pick(rng, &pairs), rng.random_range(0.7..0.95));
+    let (faulty, host) = pick(rng, &pairs);
+    let share = rng.random_range(0.7..0.95);
     match faulty {
         Scope::Rollout => world.roll_out(&host, share),
         _ => world.confound(&faulty, &host, share),

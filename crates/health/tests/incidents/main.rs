@@ -27,7 +27,8 @@ fn seed() -> u64 {
 }
 
 fn score(kind: Kind) -> Score {
-    let (mut rng, mut score) = (StdRng::seed_from_u64(seed() << 8 | kind as u64), Score::default());
+    let mut rng = StdRng::seed_from_u64(seed() << 8 | kind as u64);
+    let mut score = Score::default();
     for _ in 0..INCIDENTS_PER_KIND {
         let incident = generate(&mut rng, kind);
         let found = diagnose(&incident.snapshot, &incident.report);
@@ -37,7 +38,9 @@ fn score(kind: Kind) -> Score {
         } else {
             *(if found.cause == Cause::Unknown { &mut score.unknown } else { &mut score.wrong }) += 1;
             let attempts: u64 = incident.snapshot.segments.iter().map(|segment| segment.attempts()).sum();
-            let (error, faults, truth) = (&incident.report.error, &incident.faults, &incident.truth);
+            let error = &incident.report.error;
+            let faults = &incident.faults;
+            let truth = &incident.truth;
             eprintln!("{kind:?}: {:?} for {error}, not {truth:?}; {attempts} attempts, {faults:?}", found.cause);
         }
         let is_local = matches!(found.cause, Cause::LocalState);

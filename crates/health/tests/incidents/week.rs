@@ -97,7 +97,8 @@ impl Cluster {
     /// Lets a minute pass, and returns what is unusual and the public condition.
     fn step(&mut self, rng: &mut StdRng, symptom: Option<Symptom>) -> (Vec<Anomaly>, Condition) {
         self.minute += 1;
-        let (minute, now_ms) = (self.minute, 60_000 * self.minute);
+        let minute = self.minute;
+        let now_ms = 60_000 * self.minute;
         let fault = symptom.and_then(|it| match it.outcome {
             Outcome::LinkFailed => Some((Stage::Approve, "PROOF_INVALID")),
             Outcome::ScanUnfinished => Some(UNFINISHED),
@@ -167,7 +168,8 @@ fn a_healthy_week_is_quiet_and_every_symptom_after_it_is_found() {
             (1..=30).find(|_| cluster.step(&mut rng, Some(symptom)).0.iter().any(is_named)).unwrap_or(u32::MAX)
         });
         minutes.sort_unstable();
-        let (title, percent) = (symptom.outcome.title(), 100.0 * symptom.share);
+        let title = symptom.outcome.title();
+        let percent = 100.0 * symptom.share;
         println!("{title} in {percent} % of users: named after {} min, at most {}", minutes[4], minutes[8]);
         assert!(minutes[8] <= 15, "{title} in {percent} % of users: {minutes:?} simulated minutes");
     }

@@ -104,7 +104,8 @@ impl World {
         for (major, platform) in PLATFORMS[..rng.random_range(3..=5)].iter().enumerate() {
             let platform_size = size(rng);
             for minor in 0..rng.random_range(2..=4) {
-                let (version, version_size) = (format!("{}.{minor}.0", major + 1), size(rng));
+                let version = format!("{}.{minor}.0", major + 1);
+                let version_size = size(rng);
                 groups.extend(regions.iter().map(|(region, region_size)| Group {
                     region,
                     platform,
@@ -162,7 +163,8 @@ impl World {
             let groups = self.groups.iter().filter(|group| host.covers(group) && common.covers(group) == is_common);
             groups.map(|group| group.weight).sum()
         };
-        let (inside, outside) = (total(true), total(false));
+        let inside = total(true);
+        let outside = total(false);
         for group in self.groups.iter_mut().filter(|group| host.covers(group)) {
             let factor = if common.covers(group) { share / inside } else { (1.0 - share) / outside };
             group.weight *= factor * (inside + outside);
@@ -181,7 +183,8 @@ impl World {
 
     /// Draws `attempts` attempts and their outcomes.
     pub fn observe(&self, rng: &mut StdRng, attempts: u64, faults: &[Fault]) -> Snapshot {
-        let (mut left, mut weight_left) = (attempts, self.groups.iter().map(|group| group.weight).sum::<f64>());
+        let mut left = attempts;
+        let mut weight_left = self.groups.iter().map(|group| group.weight).sum::<f64>();
         let mut segments = Vec::new();
         for group in &self.groups {
             let count = binomial(rng, left, group.weight / weight_left);
@@ -209,7 +212,8 @@ fn segment(rng: &mut StdRng, group: &Group, attempts: u64, faults: &[Fault]) -> 
     let faults_of = |outcome| faults.iter().filter(move |it| it.scope.covers(group) && it.outcome() == outcome);
     let rate = |outcome, usual: f64| 1.0 - faults_of(outcome).fold(1.0 - usual, |left, it| left * (1.0 - it.loss));
     let unfinished = binomial(rng, attempts, rate(Outcome::ScanUnfinished, group.unfinished));
-    let (mut linked, mut failures) = (attempts - unfinished, Vec::new());
+    let mut linked = attempts - unfinished;
+    let mut failures = Vec::new();
     for (loss, stage, reason) in
         faults_of(Outcome::LinkFailed).map(|it| (it.loss, it.stage, it.reason)).chain(background)
     {

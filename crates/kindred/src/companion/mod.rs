@@ -98,7 +98,8 @@ impl Companion {
         if self.file.session.is_none() {
             return Ok(false);
         }
-        let (account, session) = (self.file.account()?, self.file.session()?);
+        let account = self.file.account()?;
+        let session = self.file.session()?;
         let request = ValidateRequest {
             account: raw(account.as_bytes()),
             session: raw(session.as_bytes()),
@@ -268,7 +269,8 @@ impl PairingDisplay {
     fn new(output: Output, number: MatchNumber, is_typed_code: bool) -> Self {
         let is_drawn = output == Output::Table && std::io::stdout().is_terminal();
         let screen = is_drawn.then(Screen::new);
-        let (status, expires_at) = ("waiting for a scan".into(), Instant::now());
+        let status = "waiting for a scan".into();
+        let expires_at = Instant::now();
         Self {
             output,
             number,

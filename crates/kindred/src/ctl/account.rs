@@ -300,7 +300,8 @@ impl AccountCommands<'_> {
 
     async fn replace(&self, new_keys: &Path, key_type: Option<KeyType>, companions: Companions) -> anyhow::Result<()> {
         let (mut file, device) = open_new_primary(self.operator.client, new_keys, key_type).await?;
-        let (info, keep) = (connect::device_info("phone", None, new_keys), companions == Companions::Keep);
+        let info = connect::device_info("phone", None, new_keys);
+        let keep = companions == Companions::Keep;
         let result = self.operator.replace_primary(&device, &info, keep).await;
         let (member, reply) = self.check_reply("replace-primary", result)?;
         save_primary(&mut file, &default_view_path(new_keys), &member)?;

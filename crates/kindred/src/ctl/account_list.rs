@@ -58,7 +58,8 @@ pub(super) async fn run(client: &Client, args: &Args, output: Output) -> anyhow:
         };
         let [shard, sessions, companions] =
             [account.shard, account.sessions, account.companions].map(|n| n.to_string());
-        let (id, region) = (format_account(&account.account), escaped(&account.home_region));
+        let id = format_account(&account.account);
+        let region = escaped(&account.home_region);
         rows.add_row([id, region, shard, sessions, companions, state.to_owned()]);
     }
     print!("{}", lines(&rows));
@@ -76,7 +77,8 @@ async fn read(client: &Client, args: &Args) -> anyhow::Result<(Vec<AccountSummar
         after: id_bytes("--after", args.after.as_deref())?.into(),
         page_size: 0,
     };
-    let (mut accounts, limit) = (Vec::new(), args.limit as usize);
+    let mut accounts = Vec::new();
+    let limit = args.limit as usize;
     while accounts.len() <= limit {
         request.page_size = u32::try_from(ACCOUNTS_SCANNED_MAX.min(limit + 1 - accounts.len()))?;
         let page = client.list_accounts(request.clone()).await.map_err(|error| match is_unimplemented(&error) {

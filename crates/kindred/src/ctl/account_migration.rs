@@ -43,7 +43,9 @@ impl MoveStatus {
 
 /// Waits for the move that `operator` has just requested.
 pub(super) async fn run(operator: &Operator<'_>, args: &MoveArgs, output: Output) -> anyhow::Result<()> {
-    let (client, account, to) = (operator.client, operator.account, args.to.as_str());
+    let client = operator.client;
+    let account = operator.account;
+    let to = args.to.as_str();
     let mut is_announced = false;
     loop {
         let reply = fetch_account(client, account).await?;

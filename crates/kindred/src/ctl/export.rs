@@ -162,7 +162,8 @@ fn check_omissions(args: &Args, extent: &Extent) -> anyhow::Result<()> {
     if extent.too_large == 0 {
         return Ok(());
     }
-    let (count, file) = (extent.too_large, args.out.display());
+    let count = extent.too_large;
+    let file = args.out.display();
     Err(Exit::failed(format!(
         "{count} accounts were too large and were skipped; {file} is valid and contains all others"
     )))

@@ -124,7 +124,8 @@ pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result
 
 /// Finds the sessions that are due for a warning or expiry.
 async fn scan(client: &Client) -> anyhow::Result<Scan> {
-    let (bar, mut scan) = (spinner("accounts"), Scan::default());
+    let bar = spinner("accounts");
+    let mut scan = Scan::default();
     let mut export = client.export_accounts(None);
     while let Some(page) = export.next().await.rpc_context("scan accounts")? {
         scan.skipped += page.too_large.len();
@@ -150,7 +151,8 @@ async fn scan(client: &Client) -> anyhow::Result<Scan> {
 }
 
 async fn sweep(client: &Client, found: &[IdleSession]) -> anyhow::Result<SweepCounts> {
-    let (bar, mut counts) = (bar(found.len() as u64, "sessions"), SweepCounts::default());
+    let bar = bar(found.len() as u64, "sessions");
+    let mut counts = SweepCounts::default();
     for batch in found.chunks(SWEEP_MAX) {
         let to_proto = |idle: &IdleSession| pb::NamedSession {
             account: idle.account.clone(),

@@ -138,7 +138,8 @@ async fn send(
     bar: &ProgressBar,
     output: Output,
 ) -> anyhow::Result<()> {
-    let (export_id, done) = (reader.header.export_id.clone(), progress.pages);
+    let export_id = reader.header.export_id.clone();
+    let done = progress.pages;
     let file = args.file.display();
     let pages = std::iter::from_fn(move || match reader.next() {
         Ok(Next::Accounts(page)) => Some(Ok(page)),

@@ -56,7 +56,8 @@ pub(super) async fn run(client: &Client, command: Command, output: Output) -> an
             let region = region.unwrap_or_default();
             let request = pb::OpenIncidentRequest { request_id, region, message, tickets_per_second };
             let incident = client.open_incident(request).await.rpc_context("open")?.incident.unwrap_or_default();
-            let (id, scope) = (incident.id, scope(&incident));
+            let id = incident.id;
+            let scope = scope(&incident);
             let text = format!("Incident {id} is open for {scope}. Close it with `kindred ctl incident close {id}`.");
             output.print(&json!({ "incident": incident_json(&incident) }), text)
         }

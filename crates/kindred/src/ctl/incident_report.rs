@@ -43,7 +43,8 @@ pub(super) async fn run(client: &Client, args: Args, output: Output) -> anyhow::
         (None, Some(_)) => None,
     };
     let PeriodArgs { since, until } = args.period;
-    let (since, until) = (since.or(incident.map(|it| span(it).start)), until.or(incident.map(|it| span(it).end)));
+    let since = since.or(incident.map(|it| span(it).start));
+    let until = until.or(incident.map(|it| span(it).end));
     let period = PeriodArgs { since, until }.resolve(PERIOD_DEFAULT_MS)?;
     let period = period.start.max(oldest_ms)..period.end.min(now_ms());
     if period.is_empty() {

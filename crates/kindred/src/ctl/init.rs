@@ -67,7 +67,9 @@ impl Init<'_> {
             self.has_formed = true;
             return Ok(!self.has_requested || self.is_usable(&clients, &replies).await);
         }
-        let (mut causes, mut silent, mut of_bootstrap_node) = (Vec::new(), Vec::new(), None);
+        let mut causes = Vec::new();
+        let mut silent = Vec::new();
+        let mut of_bootstrap_node = None;
         for (address, reply) in self.addresses.iter().zip(&replies) {
             match reply {
                 Ok(reply) if reply.node == reply.bootstrap_node => of_bootstrap_node = Some(describe(reply)),

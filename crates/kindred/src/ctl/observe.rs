@@ -60,7 +60,8 @@ impl Observer {
         };
         let mut reads: FuturesUnordered<_> = self.addresses.iter().map(read).collect();
         let mut deadline = Instant::now() + READ_TIMEOUT;
-        let (mut best, mut failure): (Option<Observation>, Option<Error>) = (None, None);
+        let mut best: Option<Observation> = None;
+        let mut failure: Option<Error> = None;
         while let Ok(Some(result)) = timeout_at(deadline, reads.next()).await {
             match result {
                 Ok(observation) if observation.is_complete() => return Ok(observation),

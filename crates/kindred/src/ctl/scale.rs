@@ -37,7 +37,8 @@ pub(super) struct Args {
 
 pub(super) async fn run(nodes: &ClusterArgs, args: &Args, output: Output) -> anyhow::Result<()> {
     check_name("--prefix", &args.prefix).map_err(Exit::usage)?;
-    let (observer, target) = (Observer::new(nodes)?, Target { prefix: &args.prefix, replicas: args.replicas });
+    let observer = Observer::new(nodes)?;
+    let target = Target { prefix: &args.prefix, replicas: args.replicas };
     let deadline = Instant::now() + nodes.timeout().unwrap_or(WAIT_DEFAULT);
     let plan = safe_plan(&observer, target, deadline).await?;
     if !plan.is_empty() {
@@ -104,7 +105,8 @@ fn warn(target: Target<'_>, topology: &GetTopologyReply, is_stale: bool) {
     }
     if topology.nodes.iter().all(|node| target.keeps(&node.name).is_none()) {
         let names: Vec<_> = topology.nodes.iter().map(|node| &node.name).collect();
-        let (prefix, names) = (target.prefix, named("node", &names));
+        let prefix = target.prefix;
+        let names = named("node", &names);
         eprintln!("kindred: warning: no node is named {prefix}-ORDINAL; the cluster has {names}");
     }
 }

@@ -74,7 +74,9 @@ pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result
         }));
     }
     print_rows(&scan);
-    let (since, until, sessions) = (timestamp(period.start), timestamp(period.end), by_reason.values().sum());
+    let since = timestamp(period.start);
+    let until = timestamp(period.end);
+    let sessions = by_reason.values().sum();
     println!("from {since} to {until}: sessions ended: {}, accounts: {}", thousands(sessions), thousands(*accounts));
     by_reason.iter().for_each(|(reason, count)| println!("  {reason}: {}", thousands(*count)));
     if *omitted > 0 {
@@ -87,7 +89,8 @@ pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result
 }
 
 async fn scan(client: &Client, is_wanted: impl Fn(&Tombstone) -> bool) -> anyhow::Result<Scan> {
-    let (bar, mut scan) = (spinner("accounts"), Scan::default());
+    let bar = spinner("accounts");
+    let mut scan = Scan::default();
     let mut export = client.export_accounts(None);
     while let Some(page) = export.next().await.rpc_context("scan accounts")? {
         scan.skipped += page.too_large.len() as u64;
@@ -117,7 +120,8 @@ async fn scan(client: &Client, is_wanted: impl Fn(&Tombstone) -> bool) -> anyhow
 fn print_rows(Scan { found, .. }: &Scan) {
     let mut rows = table(&["time", "account", "device", "reason", "by"]);
     for (account, it) in found.iter().take(ROWS_MAX) {
-        let (device, reason) = (it.session.as_ref().map(session_device), it.reason().as_str_name().to_owned());
+        let device = it.session.as_ref().map(session_device);
+        let reason = it.reason().as_str_name().to_owned();
         rows.add_row([timestamp(it.wall_ms), account.clone(), device.unwrap_or_default(), reason, actor(it)]);
     }
     if !found.is_empty() {

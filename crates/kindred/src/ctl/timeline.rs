@@ -96,7 +96,8 @@ fn rows(timeline: &Timeline) -> Vec<Row> {
             membership_row(change, "linked", session, by, session.policy_version)
         }
         Entry::Ended(change, tombstone) => {
-            let (what, session) = (tombstone.reason().as_str_name(), tombstone.session.clone().unwrap_or_default());
+            let what = tombstone.reason().as_str_name();
+            let session = tombstone.session.clone().unwrap_or_default();
             membership_row(change, what, &session, actor(tombstone), tombstone.policy_version)
         }
         Entry::Audit(change) => audit_row(change),
@@ -140,8 +141,9 @@ fn audit_row(change: &pb::RecordChange) -> Row {
         Some(Actor::ActorOperator(name)) => describe_operator(name),
         None => "an unknown actor".to_owned(),
     };
-    let (time, policy, index) =
-        (timestamp(change.wall_ms), change.policy_version.to_string(), change.log_index.to_string());
+    let time = timestamp(change.wall_ms);
+    let policy = change.policy_version.to_string();
+    let index = change.log_index.to_string();
     [String::new(), time, what, hex(&change.session), String::new(), by, policy, hex(&change.command), index]
 }
 

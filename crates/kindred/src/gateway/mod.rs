@@ -56,7 +56,8 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         process::watch_parent();
     }
     fit_open_files(&mut config, args.nodes.addresses().len())?;
-    let (tasks, env) = (CriticalTasks::default(), kindred_client::env::real());
+    let tasks = CriticalTasks::default();
+    let env = kindred_client::env::real();
     let render = args
         .listen_operations
         .as_ref()

@@ -51,7 +51,8 @@ pub(super) async fn recover(client: &Client, phone: &Args, args: &RecoverArgs) -
     let is_changed = listed.recovery.zip(end_companions).is_some_and(|(pending, end)| pending.end_companions != end);
     let mut progress = if is_changed { AccountRecoveryProgress::Absent } else { poll().await? };
     if matches!(progress, AccountRecoveryProgress::Absent) {
-        let (info, end) = (connect::device_info("phone", args.name.as_deref(), keys), end_companions == Some(true));
+        let info = connect::device_info("phone", args.name.as_deref(), keys);
+        let end = end_companions == Some(true);
         let started = client.start_recovery(&device, &account, &info, end, request()).await;
         progress = match started.rpc_context("recover")? {
             PendingRecovery { ready_in_ms: 0, .. } => poll().await?,
@@ -75,7 +76,8 @@ pub(super) async fn recover(client: &Client, phone: &Args, args: &RecoverArgs) -
             }
             AccountRecoveryProgress::Recovered(primary) => {
                 save_primary(&mut file, &phone.view_path(), &primary)?;
-                let (session, keys) = (primary.session.to_string(), keys.display());
+                let session = primary.session.to_string();
+                let keys = keys.display();
                 let value = json!({ "account": account.to_string(), "status": "recovered", "session": session });
                 let text = format!("{keys} is now the primary of account {account}, with session {session}");
                 return output.print(&value, text);

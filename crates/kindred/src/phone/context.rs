@@ -29,7 +29,8 @@ pub(super) fn rows(context: &RequestContext) -> impl Iterator<Item = (&'static s
 
 /// A warning if the two devices do not seem to be together.
 pub(super) fn warning(context: &RequestContext) -> Option<String> {
-    let (place, own) = (escaped(&context.place), escaped(&context.approver_place));
+    let place = escaped(&context.place);
+    let own = escaped(&context.approver_place);
     let mismatch = match context.network() {
         // One network can span the border of two places in a database.
         NetworkMatch::Same => return None,
@@ -49,7 +50,8 @@ mod tests {
     use super::*;
 
     fn context(network: NetworkMatch, place: &str, approver_place: &str) -> RequestContext {
-        let (place, approver_place) = (place.to_owned(), approver_place.to_owned());
+        let place = place.to_owned();
+        let approver_place = approver_place.to_owned();
         RequestContext { network: network.into(), place, approver_place, origin: String::new() }
     }
 

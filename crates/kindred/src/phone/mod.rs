@@ -265,7 +265,8 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
             phone.approve_code(&TypedCode::parse(&code, number.as_deref())?, parse_replacing(replacing)?).await
         }
         Command::Approve { qr, number, replacing, .. } => {
-            let (qr, number) = (parse_qr(&qr.unwrap_or_default())?, parse_number(number.as_deref())?);
+            let qr = parse_qr(&qr.unwrap_or_default())?;
+            let number = parse_number(number.as_deref())?;
             phone.approve(&qr, number, parse_replacing(replacing)?).await
         }
         Command::Deny { ticket } => phone.deny(&parse_ticket(&ticket)?).await,
@@ -286,8 +287,8 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         Command::Delete { yes } => phone.delete(yes).await,
         Command::Why(selector) => {
             let own = || Which::Session(raw(phone.member.session.as_bytes()));
-            let (which, LinkedDevice { account, home_region, .. }) =
-                (selector.to_proto()?.unwrap_or_else(own), &phone.member);
+            let which = selector.to_proto()?.unwrap_or_else(own);
+            let LinkedDevice { account, home_region, .. } = &phone.member;
             why::explain(&phone.client, account, home_region, which, output).await
         }
     }
@@ -358,7 +359,8 @@ impl Phone {
         show::scanned(&self.member, &reply, self.output)?;
         if self.output == Output::Table {
             // Pasted text may hold quotes and line breaks.
-            let (keys, qr) = (self.file.path().display(), pasted::clean(qr).replace('\'', "%27"));
+            let keys = self.file.path().display();
+            let qr = pasted::clean(qr).replace('\'', "%27");
             let command = format!("kindred phone --keys {keys} approve '{qr}'");
             match show::match_number(&reply) {
                 Some(number) => println!("If the other device also shows {number}, run: {command} --number {number}"),

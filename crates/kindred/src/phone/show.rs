@@ -66,7 +66,8 @@ pub(super) fn scanned(member: &LinkedDevice, reply: &ScanTicketReply, output: Ou
 }
 
 pub(super) fn match_number(reply: &ScanTicketReply) -> Option<MatchNumber> {
-    let (key, ticket) = (PublicKey::from_slice(&reply.device_key)?, TicketId::from_slice(&reply.ticket)?);
+    let key = PublicKey::from_slice(&reply.device_key)?;
+    let ticket = TicketId::from_slice(&reply.ticket)?;
     reply.number_match.then(|| MatchNumber::of(&key, &ticket))
 }
 

@@ -7,7 +7,8 @@ use super::{check, doc_comment, read, summary, table};
 
 /// Lists the commands directly below `parent`, followed by a section for each group of commands.
 fn section(path: &str, parent: &Command) -> String {
-    let (mut commands, mut groups) = (format!("## {path}\n\n"), String::new());
+    let mut commands = format!("## {path}\n\n");
+    let mut groups = String::new();
     for command in parent.get_subcommands().filter(|command| !command.is_hide_set()) {
         let name = command.get_name();
         let about = command.get_about().unwrap_or_else(|| panic!("`{path} {name}` needs a doc comment"));

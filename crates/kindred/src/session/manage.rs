@@ -42,7 +42,9 @@ pub async fn unlinked_device(client: &Client, file: &mut KeyFile) -> anyhow::Res
     if file.account.is_none() || file.session.is_none() {
         return Ok(device);
     }
-    let (account, session, keys) = (file.account()?, file.session()?, file.path().display());
+    let account = file.account()?;
+    let session = file.session()?;
+    let keys = file.path().display();
     let request =
         ValidateRequest { account: raw(account.as_bytes()), session: raw(session.as_bytes()), ..Default::default() };
     match client.validate(request).await.rpc_context("validate")?.verdict {

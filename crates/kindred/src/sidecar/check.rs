@@ -58,7 +58,8 @@ impl Checks for ChecksService {
             token,
             proofs: proofs.iter().map(String::as_str).collect(),
         });
-        let (outcome, scheme) = (Outcome::of(&self.0, request.as_ref()), self.0.scheme(request.as_ref()));
+        let outcome = Outcome::of(&self.0, request.as_ref());
+        let scheme = self.0.scheme(request.as_ref());
         Ok(Response::new(pb::CheckHttpReply {
             result: Some(to_reply(&outcome, scheme)),
             www_authenticate: outcome.challenge(scheme).unwrap_or_default(),
@@ -79,7 +80,8 @@ fn to_reply(outcome: &Outcome, scheme: Scheme) -> pb::CheckReply {
     let Outcome::Checked(verdict) = outcome else { return reply };
     match verdict {
         Verdict::Valid(session) => {
-            let (account, session) = (raw(session.account.as_bytes()), raw(session.id.as_bytes()));
+            let account = raw(session.account.as_bytes());
+            let session = raw(session.id.as_bytes());
             pb::CheckReply { account, session, ..reply }
         }
         Verdict::SignedOut(ended) => pb::CheckReply { session: raw(ended.session.as_bytes()), ..reply },

@@ -45,7 +45,8 @@ impl DpopArgs {
             None if self.no_dpop_nonce => Freshness::IssuedAt,
             None => Freshness::Nonce,
         };
-        let (origins, proofs_max) = (self.dpop_origin.clone(), usize::try_from(self.dpop_proofs)?);
+        let origins = self.dpop_origin.clone();
+        let proofs_max = usize::try_from(self.dpop_proofs)?;
         Ok(Verifier::new(env, dpop::Options { required: self.require_dpop, freshness, origins, proofs_max }))
     }
 }

@@ -77,7 +77,8 @@ fn to_check_response(auth: AuthResponse) -> pb::CheckResponse {
     let (code, response) = match auth.code {
         StatusCode::OK => {
             let (to_client, to_upstream) = auth.headers.into_iter().partition(|(name, _)| *name == NONCE_HEADER);
-            let (headers, response_headers_to_add) = (to_header_options(to_upstream), to_header_options(to_client));
+            let headers = to_header_options(to_upstream);
+            let response_headers_to_add = to_header_options(to_client);
             (Code::Ok, HttpResponse::OkResponse(pb::OkHttpResponse { headers, response_headers_to_add }))
         }
         http_status => {

@@ -97,7 +97,8 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         process::watch_parent();
     }
     let [http_max, grpc_max, oauth_max] = connection_limits(&args)?;
-    let (tasks, env) = (CriticalTasks::default(), kindred_client::env::real());
+    let tasks = CriticalTasks::default();
+    let env = kindred_client::env::real();
     let verifier = Arc::new(args.dpop.verifier(&env)?);
     let render = args
         .listen_operations

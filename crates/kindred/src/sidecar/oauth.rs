@@ -94,8 +94,8 @@ fn unavailable() -> Response {
 /// Serves `POST /introspect`. The caller may pass on the device's proof as `dpop`, with its request as `htm` and `htu`.
 async fn introspect(State(state): State<OauthState>, form: Bytes) -> Response {
     let Some(token) = token(&form) else { return no_token() };
-    let (proofs, [method, url]) =
-        (values(&form, "dpop"), ["htm", "htu"].map(|name| only(&form, name).unwrap_or_default()));
+    let proofs = values(&form, "dpop");
+    let [method, url] = ["htm", "htu"].map(|name| only(&form, name).unwrap_or_default());
     let scheme = if proofs.is_empty() { Scheme::Bearer } else { Scheme::Dpop };
     let proofs = proofs.iter().map(|proof| &**proof).collect();
     let request = Request { method: &method, url: &url, scheme, token: &token, proofs };
@@ -140,7 +140,8 @@ fn refuse_without_key(checker: &Checker, parts: &Parts, token: &str) -> Option<R
     let proofs = parts.headers.get_all(PROOF_HEADER).iter().map(|value| value.to_str().unwrap_or_default()).collect();
     let request = Request { method: "POST", url: &original_url(parts), scheme: Scheme::Dpop, token, proofs };
     let verified = checker.verifier.verify(&request).and_then(|proof| {
-        let (key, verdict) = (*proof.key(), checker.gateway.check_with_key(token, proof.key()));
+        let key = *proof.key();
+        let verdict = checker.gateway.check_with_key(token, proof.key());
         if matches!(verdict, Verdict::Valid(_)) { checker.verifier.consume(proof).map(|()| key) } else { Ok(key) }
     });
     metrics::record_dpop(verified.map(|_| Scheme::Dpop));
@@ -182,7 +183,8 @@ async fn unlink(nodes: &Client, token: &str) -> Response {
 fn introspection(outcome: &Outcome) -> Option<Value> {
     let Outcome::Checked(verdict) = outcome else {
         // The caller has to tell the device what is wrong with the proof.
-        let (reason, challenge) = (outcome.text(Scheme::Dpop).reason, outcome.challenge(Scheme::Dpop));
+        let reason = outcome.text(Scheme::Dpop).reason;
+        let challenge = outcome.challenge(Scheme::Dpop);
         return Some(json!({ "active": false, "reason": reason, "www_authenticate": challenge }));
     };
     match verdict {

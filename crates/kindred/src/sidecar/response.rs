@@ -183,7 +183,8 @@ mod tests {
 
     #[test]
     fn only_signed_out_discards_credentials() {
-        let (session, reason) = (SessionId([1; 16]), EndReason::SelfLogout);
+        let session = SessionId([1; 16]);
+        let reason = EndReason::SelfLogout;
         let ended = from_verdict(&Verdict::SignedOut(SignedOut { session, seq: 1, reason, log_index: 2 }));
         assert_eq!((ended.code, ended.body.contains("DISCARD")), (StatusCode::UNAUTHORIZED, true));
         assert!(ended.headers.contains(&("x-kindred-reason", "SELF_LOGOUT".to_owned())));

@@ -87,7 +87,8 @@ pub fn tracing_warning(error: &anyhow::Error) -> String {
 
 fn start_tracing(component: Component, node: Option<&str>) -> anyhow::Result<()> {
     let Some(traces) = kindred_telemetry::Settings::from_env()? else { return Ok(()) };
-    let (service, version) = (format!("kindred-{}", component.name()), crate::build().version);
+    let service = format!("kindred-{}", component.name());
+    let version = crate::build().version;
     let mut resource = vec![("service.name", service.as_str()), ("service.version", version.as_str())];
     resource.extend(node.map(|name| ("service.instance.id", name)));
     kindred_telemetry::start(&traces, &resource)

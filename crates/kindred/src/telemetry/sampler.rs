@@ -31,7 +31,8 @@ pub async fn sample_node(replicas: Arc<Replicas>, engine: Arc<RocksEngine>) {
     super::describe(ALL);
     let mut has_failed = false;
     loop {
-        let (replicas, engine) = (replicas.clone(), engine.clone());
+        let replicas = replicas.clone();
+        let engine = engine.clone();
         let sampled = tokio::task::spawn_blocking(move || {
             replicas.sample_metrics();
             sample_store(&engine)

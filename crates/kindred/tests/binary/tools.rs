@@ -7,7 +7,8 @@ const KINDRED: &str = env!("CARGO_BIN_EXE_kindred");
 /// Runs `kindred` from a directory of its own, with `bin` in it as the `PATH` and a shell installed at `tool`.
 fn run(tool: &str, arguments: &[&str]) -> Output {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let (kindred, bin) = (dir.path().join("kindred"), dir.path().join("bin"));
+    let kindred = dir.path().join("kindred");
+    let bin = dir.path().join("bin");
     std::fs::create_dir(&bin).unwrap();
     std::fs::hard_link(KINDRED, &kindred).unwrap();
     std::os::unix::fs::symlink("/bin/sh", dir.path().join(tool)).unwrap();

@@ -19,7 +19,8 @@ impl DateHeader {
     }
 
     pub(crate) fn set(&self, headers: &mut HeaderMap) {
-        let (now, mut latest) = (self.env.clock.wall_ms() / 1_000, self.latest.lock());
+        let now = self.env.clock.wall_ms() / 1_000;
+        let mut latest = self.latest.lock();
         if latest.as_ref().is_none_or(|(second, _)| *second != now) {
             let text = httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(now));
             *latest = HeaderValue::try_from(text).ok().map(|date| (now, date));

@@ -103,7 +103,8 @@ impl GrpcServer {
                 return self.refuse("full");
             };
             let secured = listener.0.secure(stream);
-            let (server, stop) = (self.clone(), stop.clone());
+            let server = self.clone();
+            let stop = stop.clone();
             connections.spawn(async move {
                 if let Some((stream, caller)) = server.handshake(secured).await {
                     let _open = ConnectionGauge::new(server.name);

@@ -74,7 +74,8 @@ pub async fn serve_until(
     // Kept until the end, because dropping the tasks cuts their connections.
     let _tasks = accept_until(NetListener(listener), None, stop, |_, stream, tasks| {
         if open.len() < connections_max || make_room(&mut open) {
-            let (activity, age) = (Activity::new(), jittered(CONNECTION_AGE_MAX, env));
+            let activity = Activity::new();
+            let age = jittered(CONNECTION_AGE_MAX, env);
             let task = tasks.spawn(http_connection::serve(stream, router.clone(), activity.clone(), age));
             open.push((task, activity));
         }

@@ -91,7 +91,8 @@ impl Connection {
 #[tokio::test(start_paused = true)]
 async fn idle_connection_outlasts_the_proxy_and_its_close_is_announced() {
     let server = Server::start(8);
-    let (mut used, mut unused) = (server.connect("").await, server.connect("").await);
+    let mut used = server.connect("").await;
+    let mut unused = server.connect("").await;
     assert!(!used.exchange(GET).await);
     assert!(!used.is_closed_within(30 * SECOND).await);
     assert!(!used.exchange(GET).await);
@@ -131,7 +132,8 @@ async fn unread_body_is_discarded_and_the_close_is_announced() {
 async fn full_listener_replaces_the_longest_idle_connection() {
     let server = Server::start(3);
     let mut busy = server.connect("GET / HTTP/1.1\r\n").await;
-    let (mut recent, mut oldest) = (server.connect("").await, server.connect("").await);
+    let mut recent = server.connect("").await;
+    let mut oldest = server.connect("").await;
     recent.exchange(GET).await;
     let mut new = server.connect("").await;
     assert!(oldest.is_closed_within(SECOND).await);

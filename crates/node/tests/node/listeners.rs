@@ -74,7 +74,8 @@ async fn stalled_handshake_times_out() {
 #[tokio::test]
 async fn connection_limit_is_enforced_and_slots_are_reused() {
     let node = TestNode::start(Limits { connections_max: 2, ..Limits::default() }).await;
-    let (first, second) = (node.client(), node.client());
+    let first = node.client();
+    let second = node.client();
     check_responds(&first).await.unwrap();
     check_responds(&second).await.unwrap();
     let mut third = node.dial().await;
@@ -151,7 +152,8 @@ async fn stream_over_the_limit_waits() {
     let client = node.client();
     // The client learns the limit from the first response.
     check_responds(&client).await.unwrap();
-    let (first, _second) = (watch_health(client.clone()).await, watch_health(client.clone()).await);
+    let first = watch_health(client.clone()).await;
+    let _second = watch_health(client.clone()).await;
     let mut third = Box::pin(check_responds(&client));
     // Calls on other connections complete while this one waits.
     for _ in 0..20 {

@@ -26,7 +26,8 @@ fn call(stream: u32, path: &str) -> Vec<u8> {
 
 /// Sends a backlog of new pairings and then a call to `path`. Returns how many of those are answered before it.
 async fn replies_before(node: &TestNode, path: &str) -> u32 {
-    let (mut connection, last) = (node.dial().await, 2 * BACKLOG + 1);
+    let mut connection = node.dial().await;
+    let last = 2 * BACKLOG + 1;
     let mut bytes = [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat();
     bytes.extend((1..last).step_by(2).flat_map(|stream| call(stream, OPEN_TICKET)));
     bytes.extend(call(last, path));
@@ -34,7 +35,8 @@ async fn replies_before(node: &TestNode, path: &str) -> u32 {
     let mut replies = 0;
     loop {
         let [length @ .., kind] = connection.read_u32().await.unwrap().to_be_bytes();
-        let (_flags, stream) = (connection.read_u8().await.unwrap(), connection.read_u32().await.unwrap());
+        let _flags = connection.read_u8().await.unwrap();
+        let stream = connection.read_u32().await.unwrap();
         let length = length.into_iter().fold(0, |sum, byte| sum * 256 + usize::from(byte));
         connection.read_exact(&mut vec![0; length]).await.unwrap();
         if stream == last {

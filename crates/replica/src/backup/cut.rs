@@ -93,7 +93,8 @@ pub(super) async fn take(
     sources: &SourceFinder,
     preference: Preference,
 ) -> Result<Vec<FrozenShard>, CutError> {
-    let (deadline, mut failed) = (Instant::now() + CUT_TIMEOUT, FailedNodes::new());
+    let deadline = Instant::now() + CUT_TIMEOUT;
+    let mut failed = FailedNodes::new();
     loop {
         let map = shards.map();
         let error = match attempt(shards, sources, preference, &map, &failed, deadline).await {
@@ -132,7 +133,9 @@ async fn attempt(
     deadline: Instant,
 ) -> Result<Vec<FrozenShard>, CutError> {
     let ids: Vec<_> = map.shards().into_iter().map(|(shard, _)| shard).collect();
-    let (mut homes, mut directory, mut metadata) = (Vec::new(), Vec::new(), Vec::new());
+    let mut homes = Vec::new();
+    let mut directory = Vec::new();
+    let mut metadata = Vec::new();
     for source in sources.watch_all(ids.into_iter(), preference, failed).await? {
         match map.home(source.shard) {
             Some(_) => homes.push(source),

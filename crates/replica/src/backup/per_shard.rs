@@ -23,8 +23,11 @@ const ANY_SHARD: ShardId = ShardId(0);
 impl Backups {
     pub(crate) async fn open(&self) -> Result<OpenBackupReply, Failure> {
         let (header, cut, _permit) = self.freeze(Preference::LeastBusy).await?;
-        let (own_name, own_session) = (&self.identity.name, random_id(&self.env));
-        let (mut sources, mut local, mut remote) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+        let own_name = &self.identity.name;
+        let own_session = random_id(&self.env);
+        let mut sources = BTreeMap::new();
+        let mut local = BTreeMap::new();
+        let mut remote = Vec::new();
         for FrozenShard { source, .. } in cut {
             let (node, session) = match source.location {
                 Location::Local(reader) => {
@@ -74,7 +77,9 @@ impl Backups {
     async fn run(&self, node: &str, session: u64, shard: ShardId, step: Step) -> Result<Reply, Failure> {
         let request = Request { session, step };
         let reply = if node == self.identity.name {
-            let (sessions, running, name) = (self.sessions.clone(), self.sources.running.clone(), node.to_owned());
+            let sessions = self.sessions.clone();
+            let running = self.sources.running.clone();
+            let name = node.to_owned();
             // A task of its own, because a page that is cancelled halfway cannot be read again.
             let task = tokio::spawn(async move { sessions.run(&running, shard, &name, request).await });
             task.await.unwrap_or_else(|_| Err("it is stopping".into()))

@@ -90,14 +90,16 @@ impl ShardReader {
     }
 
     fn freeze(&mut self) -> Result<Summary, CutError> {
-        let (shard, health) = (self.state.shard, self.state.health().clone());
+        let shard = self.state.shard;
+        let health = self.state.health().clone();
         let StateSnapshot { read, applied, generation, .. } = self.state.freeze()?;
         // A replica that was closed before the freeze may have lost its records.
         health.check().map_err(|_| CutError::Lagging(shard))?;
         let get = |key: &Key| read.get(Column::State, &keys::state(shard, generation, key)).map_err(Error::from);
         let accounts = self.take_released(generation)?;
         let (term, index) = applied.map_or((0, 0), |id| (id.leader_id.term, id.index));
-        let (map, registry) = (get(&Key::Map)?, get(&Key::Registry)?);
+        let map = get(&Key::Map)?;
+        let registry = get(&Key::Registry)?;
         let summary = Summary { term, index, map, registry, released_from: slots_of(&accounts) };
         let mut released = BTreeMap::new();
         for (id, records) in accounts {
@@ -137,7 +139,8 @@ impl ShardReader {
 
 impl FrozenRecords {
     async fn next_page(&mut self) -> Result<Page, Error> {
-        let (mut records, mut bytes) = (Vec::new(), 0);
+        let mut records = Vec::new();
+        let mut bytes = 0;
         while bytes < CHUNK_BYTES && records.len() < CHUNK_RECORDS_MAX {
             if let Some((key, value)) = self.pending.pop_front() {
                 bytes += key.len() + value.len();

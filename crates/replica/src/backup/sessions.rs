@@ -130,7 +130,8 @@ impl Sessions {
         let mut sessions = self.0.lock();
         sessions.retain(|other, session| *other == id || !session.is_owned_by(caller));
         let session = self.open(&mut sessions, id, Some(caller))?;
-        let (shard, reader) = (state.shard, ShardReader::watch(state, session.budget.clone()));
+        let shard = state.shard;
+        let reader = ShardReader::watch(state, session.budget.clone());
         session.readers.insert(shard, Arc::new(tokio::sync::Mutex::new(reader)));
         Ok(())
     }
@@ -143,7 +144,8 @@ impl Sessions {
         }
         let session = sessions.entry(id).or_insert_with(|| {
             tokio::spawn(expire(Arc::downgrade(&self.0), id));
-            let (now, budget) = (Instant::now(), Arc::new(AtomicUsize::new(RELEASED_BYTES_MAX)));
+            let now = Instant::now();
+            let budget = Arc::new(AtomicUsize::new(RELEASED_BYTES_MAX));
             let owner = owner.map(str::to_owned);
             Session { owner, opened_at: now, used_at: now, budget, readers: BTreeMap::new(), paging: None }
         });

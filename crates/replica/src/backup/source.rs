@@ -74,7 +74,8 @@ impl SourceFinder {
         failed: &FailedNodes,
     ) -> Result<Vec<Source>, CutError> {
         let budget = Arc::new(AtomicUsize::new(RELEASED_BYTES_MAX));
-        let (mut sources, mut sessions) = (Vec::new(), BTreeMap::new());
+        let mut sources = Vec::new();
+        let mut sessions = BTreeMap::new();
         let name = |node: &Option<Arc<PeerConnection>>| node.as_ref().map(|it| it.name().to_owned());
         let has_failed = |node: &Option<Arc<PeerConnection>>| failed.contains(&name(node));
         let mut supplied = BTreeMap::<Option<String>, usize>::new();

@@ -161,7 +161,8 @@ impl Compact for Vote {
         self.committed.write_to(out);
     }
     fn read_from(input: &mut Bytes) -> DecodeResult<Self> {
-        let (term, replica) = (u64::read_from(input)?, u64::read_from(input)?);
+        let term = u64::read_from(input)?;
+        let replica = u64::read_from(input)?;
         Ok(if bool::read_from(input)? { Vote::new_committed(term, replica) } else { Vote::new(term, replica) })
     }
 }
@@ -270,8 +271,9 @@ impl Compact for AppendEntriesRequest<Types> {
         self.entries.iter().for_each(|entry| entry.write_to(out));
     }
     fn read_from(input: &mut Bytes) -> DecodeResult<Self> {
-        let (vote, prev_log_id, leader_commit) =
-            (Vote::read_from(input)?, Option::read_from(input)?, Option::read_from(input)?);
+        let vote = Vote::read_from(input)?;
+        let prev_log_id = Option::read_from(input)?;
+        let leader_commit = Option::read_from(input)?;
         let entries =
             (0..u32::read_from(input)?).map(|_| LogEntry::read_from(input)).collect::<DecodeResult<Vec<_>>>()?;
         Ok(Self { vote, prev_log_id, entries, leader_commit })

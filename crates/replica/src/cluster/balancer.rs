@@ -73,7 +73,8 @@ impl Balancer {
         // Every node is a member of the metadata shard, so its status shows which ones respond.
         let Some(nodes) = statuses.get(&metadata.shard()) else { return };
         self.registry.load_local();
-        let (registry, map) = (self.latest_registry(), self.shard_map.latest());
+        let registry = self.latest_registry();
+        let map = self.shard_map.latest();
         let health = history.observe(&self.peers, self.replace_after, &registry, nodes);
         let changes = Cluster { registry: &registry, map: &map, statuses: &statuses, health: &health }.plan();
         mutant!(let changes = crate::mutants::replan_when_idle(changes, &registry, &mut history.idle_rounds));
@@ -93,7 +94,8 @@ fn log_changes(before: &Registry, after: &Registry) {
     for (shard, next) in &after.assignments {
         let previous = before.assignments.get(shard);
         if previous.is_none_or(|previous| previous.voters != next.voters || previous.learners != next.learners) {
-            let (voters, learners) = (next.voters.join(" "), next.learners.join(" "));
+            let voters = next.voters.join(" ");
+            let learners = next.learners.join(" ");
             tracing::info!(shard = shard.0, voters, learners, "assigned a shard to nodes");
         }
     }
@@ -147,12 +149,14 @@ impl NodeHistory {
         metadata: &ShardStatus,
     ) -> NodeHealth {
         let since = self.polled_at.replace(Instant::now()).map_or(Duration::ZERO, |at| at.elapsed().min(POLL_GAP_MAX));
-        let (before, mut health) = (std::mem::take(&mut self.nodes), NodeHealth::default());
+        let before = std::mem::take(&mut self.nodes);
+        let mut health = NodeHealth::default();
         self.disks.retain(|name, _| registry.nodes.contains_key(name));
         for name in registry.nodes.keys() {
             let is_short = peers.info_of(name).map(|info| info.is_short_of_disk);
             let is_copying = registry.assignments.values().any(|assignment| assignment.joining.contains(name));
-            let (disk, now) = (self.disks.entry(name.clone()).or_default(), Instant::now());
+            let disk = self.disks.entry(name.clone()).or_default();
+            let now = Instant::now();
             if let Some(pause) = disk.observe(is_short, is_copying, now) {
                 tracing::warn!(
                     node = name,
@@ -180,7 +184,8 @@ mod tests {
 
     #[test]
     fn node_that_copies_keep_filling_gets_them_ever_more_rarely() {
-        let (mut disk, mut now) = (DiskBackoff::default(), Instant::now());
+        let mut disk = DiskBackoff::default();
+        let mut now = Instant::now();
         assert_eq!(disk.observe(Some(true), false, now), None, "no copy filled it");
         for pause in [5, 20, 80, 320, 1_280, 5_120, 20_480, 21_600, 21_600].map(Duration::from_secs) {
             assert_eq!(disk.observe(Some(false), false, now), None);
@@ -196,7 +201,8 @@ mod tests {
 
     #[test]
     fn reconnect_does_not_lengthen_the_pause() {
-        let (mut disk, now) = (DiskBackoff::default(), Instant::now());
+        let mut disk = DiskBackoff::default();
+        let now = Instant::now();
         let pauses = [Some(true), None, Some(true)].map(|is_short| disk.observe(is_short, true, now));
         assert_eq!(pauses, [Some(DISK_PAUSE_MIN), None, None]);
         assert!(!disk.is_paused(now + DISK_PAUSE_MIN));

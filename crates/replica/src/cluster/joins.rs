@@ -37,7 +37,8 @@ pub(crate) struct JoinHandler {
 impl JoinHandler {
     /// Handles JOIN on the leader: adds the replica, replacing any previous replica on its node.
     pub(crate) async fn serve_join(&self, shard: ShardId, caller: &str, mut input: Bytes) -> Result<Bytes, PeerError> {
-        let (id, member) = (u64::read_from(&mut input)?, Member::read_from(&mut input)?);
+        let id = u64::read_from(&mut input)?;
+        let member = Member::read_from(&mut input)?;
         self.registry.load_local();
         let registry = self.registry.latest();
         if member.name != caller || !registry.may_have_replicas(caller) {

@@ -98,7 +98,8 @@ impl MembershipDriver {
         if is_metadata {
             self.registry.load_local();
         }
-        let (registry, pending) = (self.registry.latest(), replica.join_queue.pending(replica));
+        let registry = self.registry.latest();
+        let pending = replica.join_queue.pending(replica);
         // Version 0 means that the registry, with its decommissions and placement, has not reached this node yet.
         if registry.version == 0 && !is_metadata {
             return false;

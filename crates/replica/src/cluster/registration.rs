@@ -129,7 +129,8 @@ impl Registration {
     /// Updates from the registry whether the cluster rejects this node, overriding a peer's possibly outdated
     /// rejection.
     fn update_rejection(&self) {
-        let (registry, identity) = (self.registry.latest(), &self.identity);
+        let registry = self.registry.latest();
+        let identity = &self.identity;
         let barred = registry.ban_reason(&identity.name, identity.node_id);
         // While the registry lists another owner of this name, only peers know whether that process is alive.
         if barred.is_some() || !registry.is_name_taken(&identity.name, identity.node_id) {
@@ -156,7 +157,8 @@ impl Registration {
 
     /// Whether this node can skip announcing itself, because its registry entry is current or it is banned.
     fn is_up_to_date(&self) -> bool {
-        let (registry, name) = (self.registry.latest(), &self.identity.name);
+        let registry = self.registry.latest();
+        let name = &self.identity.name;
         registry.ban_reason(name, self.identity.node_id).is_some()
             || registry.nodes.get(name).is_some_and(|record| record.node == self.node.registry_entry())
     }
@@ -170,7 +172,8 @@ impl Registration {
             self.identity.set_rejection(None);
             return true;
         }
-        let (payload, is_lookup) = (announcement.encode(), self.is_up_to_date());
+        let payload = announcement.encode();
+        let is_lookup = self.is_up_to_date();
         for peer in self.peers.all() {
             let frame = Frame::to_node(Kind::Announce, payload.clone());
             let (response, is_registered) = match peer.call(frame, ANNOUNCE_TIMEOUT).await {

@@ -80,7 +80,8 @@ pub fn stored_differences(
 ) -> Result<Vec<String>, Error> {
     let Some(shard) = map.metadata_shard() else { return Ok(Vec::new()) };
     let Some(applied) = read_meta::<AppliedMeta>(engine, shard, MetaKey::Applied)? else { return Ok(Vec::new()) };
-    let (view, mut found) = (StateView::new(engine, shard, applied.generation), Vec::new());
+    let view = StateView::new(engine, shard, applied.generation);
+    let mut found = Vec::new();
     if let Some(Record::Registry(registry)) = view.get(&Key::Registry)? {
         let differences = settings.differences(&registry.settings);
         found.extend(differences.map(|difference| difference.describe("in the configuration", "in the cluster")));
@@ -176,7 +177,8 @@ impl SettingsSync {
     pub(crate) async fn run(self) {
         loop {
             let is_current = self.registry.load_local();
-            let (registry, own) = (self.registry.latest(), self.identity.cluster_version());
+            let registry = self.registry.latest();
+            let own = self.identity.cluster_version();
             let format = DataFormat { version: registry.cluster_version, settings: registry.settings.of_data_dir() };
             if self.identity.is_behind(&format) {
                 self.record_version(format).await;
@@ -227,7 +229,8 @@ mod tests {
 
     /// Checks `configured` against a data directory that has this cluster version and two regions of two shards.
     fn check(version: u32, configured: &ShardMap) -> Result<(), String> {
-        let (engine, stored) = (SimEngine::new(), map(&["eu", "us"], 2));
+        let engine = SimEngine::new();
+        let stored = map(&["eu", "us"], 2);
         let identity = StoredIdentity {
             format: DataFormat { version: ClusterVersion(version), settings: Settings::of_map(&stored) },
             node_id: 1,
@@ -244,7 +247,8 @@ mod tests {
 
     #[test]
     fn data_directory_refuses_other_settings_and_older_binaries() {
-        let (latest, same) = (ClusterVersion::LATEST.0, map(&["eu", "us"], 2));
+        let latest = ClusterVersion::LATEST.0;
+        let same = map(&["eu", "us"], 2);
         assert_eq!((check(1, &same), check(latest, &same)), (Ok(()), Ok(())));
         for (version, configured, expected) in [
             (latest + 1, same, "too old for the data directory"),
@@ -264,7 +268,8 @@ mod tests {
 
     #[test]
     fn node_that_once_agreed_stays_ready_when_a_setting_changes() {
-        let (check, [old, new]) = (SettingsCheck::default(), ["a", "b"].map(|v| Settings::default().with(ISSUER, v)));
+        let check = SettingsCheck::default();
+        let [old, new] = ["a", "b"].map(|v| Settings::default().with(ISSUER, v));
         assert!(check.unready_reason().is_some());
         assert_eq!(check.provisional_reason(&old, &old), None);
         assert!(check.provisional_reason(&old, &new).unwrap().starts_with("tokens.issuer is `a`"));

@@ -121,7 +121,8 @@ impl Rebuild<'_> {
     /// Activates a staged account, unless it is deleted or exists at the same or a later home epoch. In those cases the
     /// migration was aborted or has finished.
     fn resolve_staged(&mut self, map: &ShardMap, shard: ShardId, payload: &AccountPayload) -> Result<(), Error> {
-        let (account, home_epoch) = (payload.account.clone(), payload.home_epoch);
+        let account = payload.account.clone();
+        let home_epoch = payload.home_epoch;
         let latest = self.newest_copy(map, &account)?;
         let mut follows_deletions = true;
         for home in (0..).map(RegionIndex).take(map.regions.len()) {
@@ -215,7 +216,8 @@ impl Rebuild<'_> {
                     }
                     Some(entry) if entry.claim != account.claim && entry.claim.deleted_version().is_none() => {}
                     Some(entry) if entry.claim != account.claim || entry.state == DirectoryState::Deleted => {
-                        let (claim, state) = (account.claim, DirectoryState::Deleted);
+                        let claim = account.claim;
+                        let state = DirectoryState::Deleted;
                         let entry = Record::Directory(DirectoryEntry { home, claim, state, ..entry });
                         self.change(directory, &[(Key::Directory(account.id.clone()), Some(entry))])?;
                         deleted.push(account);
@@ -259,7 +261,8 @@ impl Rebuild<'_> {
             Invocation { request, policy_version: 0, principal: principal.clone(), command }
         };
         let commands = commands.into_iter().map(invocation).collect();
-        let (wall_ms, entropy) = (env.clock.wall_ms(), env.random());
+        let wall_ms = env.clock.wall_ms();
+        let entropy = env.random();
         self.propose(
             shard,
             &Entry {
@@ -327,7 +330,8 @@ impl Rebuild<'_> {
 }
 
 fn home_entry(account: &Account, home: RegionIndex) -> Change {
-    let (id, state) = (account.id.clone(), DirectoryState::Home { home_epoch: account.home_epoch });
+    let id = account.id.clone();
+    let state = DirectoryState::Home { home_epoch: account.home_epoch };
     let entry = DirectoryEntry { account: id.clone(), claim: account.claim, home, state };
     (Key::Directory(id), Some(Record::Directory(entry)))
 }

@@ -111,7 +111,8 @@ pub(super) fn abandon(
     for source in &plan.shards {
         time_ms = time_ms.max(Shard::of(&rebuild.view(source.shard)?)?.time_ms);
     }
-    let (time_ms, last_status_index) = (time_ms + TIME_LOST_MS, plan.incarnation * STATUS_INDEXES_LOST);
+    let time_ms = time_ms + TIME_LOST_MS;
+    let last_status_index = plan.incarnation * STATUS_INDEXES_LOST;
     // A shard that has a replica gives up only the slots that the replica lacks.
     let is_gone = |shard: &ShardId| abandoned.contains(shard) && plan.shards.iter().all(|it| it.shard != *shard);
     for (shard, home) in map.shards().into_iter().filter(|(shard, _)| is_gone(shard)) {

@@ -352,8 +352,8 @@ pub fn plan(inspected: &[DataDirInfo], map: &ShardMap) -> Result<Plan, Error> {
     }
     let lost = missing.iter().filter(|shard| registry.is_partial() || map.is_initial(**shard));
     let lost = lost.map(|shard| LostShard::new(*shard, map, registry)).collect();
-    let (supersedes, can_abandon) =
-        ((latest > own).then_some(latest), registry.cluster_version >= ClusterVersion::PARTIAL_PLACEMENT);
+    let supersedes = (latest > own).then_some(latest);
+    let can_abandon = registry.cluster_version >= ClusterVersion::PARTIAL_PLACEMENT;
     let mut plan = Plan { cluster: survivor.cluster, incarnation, supersedes, shards, missing, lost, can_abandon };
     plan.add_lost_slots(inspected, map, registry);
     // A fenced node may replace a later incarnation only with a quorum, which proves that recovery was unnecessary.

@@ -88,7 +88,8 @@ impl<'a> Rebuild<'a> {
         on_progress: &'a mut dyn FnMut(Progress),
     ) -> Self {
         let report = RecoveryReport { incarnation, ..RecoveryReport::default() };
-        let (staged, members) = (BTreeMap::new(), BTreeMap::new());
+        let staged = BTreeMap::new();
+        let members = BTreeMap::new();
         let is_restore = false;
         Self {
             engine,
@@ -154,7 +155,8 @@ impl<'a> Rebuild<'a> {
         term: u64,
         index: u64,
     ) -> Result<(), Error> {
-        let (home, index) = (home.unwrap_or(DEFAULT_REGION), incarnation::with_incarnation(index, self.incarnation));
+        let home = home.unwrap_or(DEFAULT_REGION);
+        let index = incarnation::with_incarnation(index, self.incarnation);
         self.staged.insert(shard, StagedShard { home, generation: FIRST_GENERATION, index });
         self.term = self.term.max(term);
         self.advance_counters(shard)
@@ -162,7 +164,8 @@ impl<'a> Rebuild<'a> {
 
     /// Stages a shard from the given replica.
     pub(super) fn stage(&mut self, from: &dyn Engine, source: &ShardSource, info: &ReplicaInfo) -> Result<(), Error> {
-        let (shard, next) = (source.shard, self.empty_generation(source.shard)?);
+        let shard = source.shard;
+        let next = self.empty_generation(source.shard)?;
         let (old, at) = applied(from, shard)?.map_or((1, None), |applied| (applied.generation, applied.applied));
         self.copy(from, shard, old, next)?;
         let index = incarnation::with_incarnation(info.last, self.incarnation);
@@ -181,7 +184,8 @@ impl<'a> Rebuild<'a> {
 
     /// Stages a shard that has only this record.
     pub(super) fn stage_empty(&mut self, shard: ShardId, home: RegionIndex, record: Shard) -> Result<(), Error> {
-        let (generation, index) = (self.empty_generation(shard)?, incarnation::with_incarnation(1, self.incarnation));
+        let generation = self.empty_generation(shard)?;
+        let index = incarnation::with_incarnation(1, self.incarnation);
         self.staged.insert(shard, StagedShard { home, generation, index });
         self.change(shard, &[(Key::Shard, Some(Record::Shard(record)))])?;
         self.advance_counters(shard)
@@ -264,7 +268,8 @@ impl<'a> Rebuild<'a> {
     }
 
     fn apply(&mut self, shard: ShardId, entry: &Entry, log_index: u64) -> Result<(), Error> {
-        let (view, home) = (self.view(shard)?, self.staged_shard(shard)?.home);
+        let view = self.view(shard)?;
+        let home = self.staged_shard(shard)?.home;
         let applied = catch_unwind(AssertUnwindSafe(|| apply(&view, entry, log_index, home)));
         let violation = |_| Error::Unrecoverable(format!("shard {shard}: entry {log_index} violates an invariant"));
         let applied = applied.map_err(violation)??;
@@ -282,7 +287,8 @@ impl<'a> Rebuild<'a> {
 
     /// Advances all counters past any lost values. Drops the change history, so watchers restart from a snapshot.
     fn advance_counters(&mut self, shard: ShardId) -> Result<(), Error> {
-        let (view, generation) = (self.view(shard)?, self.staged_shard(shard)?.generation);
+        let view = self.view(shard)?;
+        let generation = self.staged_shard(shard)?.generation;
         let is_repairing = match view.get(&Key::Shard)? {
             Some(Record::Shard(shard)) => incarnation::is_in_repair_window(&shard),
             _ => false,
@@ -345,7 +351,8 @@ impl<'a> Rebuild<'a> {
                 batch.push(Write::DeleteRange(Column::State, from, to));
                 continue;
             }
-            let (replica, last) = (random_id(self.env), log_id(term, *index));
+            let replica = random_id(self.env);
+            let last = log_id(term, *index);
             batch.extend(single_voter_batch(*shard, replica, member.clone(), last, *generation)?);
         }
         let new_incarnation =

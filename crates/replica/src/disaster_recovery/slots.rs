@@ -34,7 +34,8 @@ const SHARDS_SKIPPED: u32 = 1_000;
 /// Reads every stored shard, because only a new shard itself may have applied the map that lists it. A replica that an
 /// earlier recovery left behind is in an older incarnation, and so its map loses whatever its epoch.
 pub fn latest_map(disks: &[&dyn Engine], first: &ShardMap) -> Result<ShardMap, Error> {
-    let (mut latest, mut latest_incarnation) = (first.clone(), 0);
+    let mut latest = first.clone();
+    let mut latest_incarnation = 0;
     for disk in disks {
         for shard in stored_shards(*disk)? {
             let Some(stored) = read_meta::<AppliedMeta>(*disk, shard, MetaKey::Applied)? else { continue };
@@ -111,7 +112,8 @@ impl Rebuild<'_> {
         let names: Vec<_> = known.regions.iter().map(|region| region.name.clone()).collect();
         let first = ShardMap::initial(&names, known.initial_per_region);
         let staged: Vec<_> = known.hosted().into_iter().filter(|(shard, _)| self.view(*shard).is_ok()).collect();
-        let (mut copies, mut epoch) = (Vec::<SlotCopy>::new(), known.epoch);
+        let mut copies = Vec::<SlotCopy>::new();
+        let mut epoch = known.epoch;
         // Slots that were given up are empty, so any copy of them comes first.
         copies.extend(self.given_up.iter().map(|(shard, _, slots)| (0, *shard, *slots)));
         for (shard, _) in staged.iter().filter(|(shard, _)| !self.abandoned.contains(shard)) {

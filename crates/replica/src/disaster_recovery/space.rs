@@ -25,7 +25,8 @@ impl Space {
     pub fn measure(disks: &[&dyn Engine], plan: &Plan) -> Result<Self, Error> {
         let mut needed_bytes = RESERVE_BYTES;
         for source in &plan.shards {
-            let (disk, shard) = (disks[source.from], source.shard);
+            let disk = disks[source.from];
+            let shard = source.shard;
             let Some(applied) = read_meta::<AppliedMeta>(disk, shard, MetaKey::Applied)? else { continue };
             let (mut at, end) = keys::state_range(shard, applied.generation);
             while let pairs = disk.scan(Column::State, &at, &end, PAGE_RECORDS)?

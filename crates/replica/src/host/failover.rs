@@ -111,7 +111,8 @@ impl LeaderStreams {
 
     fn record_election(&self, shard: ShardId, membership: &Membership, vote: &Vote) {
         let name = |id: u64| membership.get_node(&id).map(|member| member.name.clone());
-        let (term, leader) = (vote.leader_id.term, name(vote.leader_id.voted_for).unwrap_or_default());
+        let term = vote.leader_id.term;
+        let leader = name(vote.leader_id.voted_for).unwrap_or_default();
         tracing::info!(shard = shard.0, term, leader, "a majority has lost its connection to the leader; electing now");
         metrics::counter!(crate::metrics::EARLY_ELECTIONS).increment(1);
         let voters = membership.voter_ids().filter_map(name).collect();
@@ -179,7 +180,8 @@ impl Failover {
     /// Polls the other voters for as long as the replica's leader is gone, and starts an election if a majority agrees.
     async fn campaign(&self, replica: &Replica) {
         let streams = &self.leader_streams;
-        let (mut delay, mut majority_since) = (POLL_DELAY_MIN, None);
+        let mut delay = POLL_DELAY_MIN;
+        let mut majority_since = None;
         loop {
             let (vote, stored) = {
                 let metrics = replica.raft.metrics();
@@ -212,7 +214,8 @@ impl Failover {
         let last_log_id = replica.raft.data_metrics().borrow_watched().last_log;
         let mut request = VoteRequest::<Types>::new(Vote::new(vote.leader_id.term + 1, replica.id), last_log_id);
         request.leadership_transfer = true;
-        let (payload, time_limit) = (request.encode(), 2 * self.leader_streams.heartbeat());
+        let payload = request.encode();
+        let time_limit = 2 * self.leader_streams.heartbeat();
         let mut calls = Vec::new();
         for id in membership.voter_ids().filter(|id| *id != replica.id && *id != vote.leader_id.voted_for) {
             let peer = membership.get_node(&id).and_then(|member| self.peers.get(&member.name));
@@ -261,7 +264,8 @@ mod tests {
     fn closing_a_replaced_stream_changes_nothing() {
         let streams = LeaderStreams::new(Timings { heartbeat_ms: 75, election_min_ms: 250, election_max_ms: 500 });
         let close = |number| streams.update("a", number, |stream| stream.closed_at = Some(Instant::now()));
-        let (first, second) = (streams.open("a"), streams.open("a"));
+        let first = streams.open("a");
+        let second = streams.open("a");
         assert!(!close(first) && !streams.closed_within(Duration::MAX));
         assert!(close(second) && streams.closed_within(Duration::MAX));
         streams.open("a");

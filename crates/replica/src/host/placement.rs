@@ -34,7 +34,8 @@ impl Placement {
 
     /// The local replica, unless it is about to be removed and so may no longer receive entries.
     pub(crate) fn assigned_replica(&self, shard: ShardId) -> Option<Arc<Replica>> {
-        let (registry, name) = (self.registry.read(), &self.identity.name);
+        let registry = self.registry.read();
+        let name = &self.identity.name;
         let is_assigned = registry.may_have_replicas(name) && registry.is_assigned(shard, name);
         drop(registry);
         self.running.get(shard).filter(|_| is_assigned)

@@ -41,7 +41,8 @@ struct LocalReplica {
 
 impl LocalReplica {
     fn report(&self) -> ReplicaReport {
-        let (checksum, running) = (self.state.checksums.latest(), self.running.upgrade());
+        let checksum = self.state.checksums.latest();
+        let running = self.running.upgrade();
         ReplicaReport {
             has_leader: running.as_ref().is_some_and(|replica| replica.has_live_leader()),
             is_readable: running.as_ref().is_some_and(|replica| replica.is_readable()),
@@ -71,8 +72,8 @@ impl ReplicaReports {
 
     /// Includes a replica in the reports. Fails if a peer has seen its log longer than it is now.
     pub(crate) fn add_replica(&self, id: u64, log: &LogStore, state: &Arc<State>) -> Result<(), Error> {
-        let (replica, mut replicas) =
-            (LocalReplica { id, log: log.clone(), state: state.clone(), running: Weak::new() }, self.replicas.lock());
+        let replica = LocalReplica { id, log: log.clone(), state: state.clone(), running: Weak::new() };
+        let mut replicas = self.replicas.lock();
         replicas.remembered.get(state.shard).map_or(Ok(()), |remembered| replica.check_position(remembered))?;
         replicas.open.insert(state.shard, replica);
         Ok(())

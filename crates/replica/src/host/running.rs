@@ -102,7 +102,8 @@ impl RunningReplicas {
     }
 
     pub(crate) fn record_error(&self, shard: ShardId, error: &Error) {
-        let (needs_rebuild, is_diverged) = (error.is_corruption(), matches!(error, Error::Diverged(_)));
+        let needs_rebuild = error.is_corruption();
+        let is_diverged = matches!(error, Error::Diverged(_));
         self.record_fault(shard, Fault { cause: error.to_string(), needs_rebuild, is_diverged });
     }
 

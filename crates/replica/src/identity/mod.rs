@@ -109,8 +109,10 @@ impl Identity {
             Some(stored) => stored,
             None => {
                 let cluster_identity = ClusterIdentity { cluster: None, bootstrapping: false };
-                let (node_id, incarnations) = (random_id(env), Incarnations::default());
-                let (format, name) = (DataFormat::default(), name.to_owned());
+                let node_id = random_id(env);
+                let incarnations = Incarnations::default();
+                let format = DataFormat::default();
+                let name = name.to_owned();
                 let stored = StoredIdentity { format, node_id, name, cluster_identity, incarnations };
                 stored.save(writer, Batch::new()).await?;
                 stored
@@ -281,13 +283,15 @@ impl Identity {
     }
 
     pub fn hello(&self) -> Hello {
-        let (cluster, incarnations) = (self.cluster(), self.incarnations());
+        let cluster = self.cluster();
+        let incarnations = self.incarnations();
         Hello { format: FORMAT, cluster, node_id: self.node_id, name: self.name.clone(), incarnations }
     }
 
     /// Whether another restore or recovery of our cluster gave the peer an incarnation with our number.
     pub(crate) fn is_rival(&self, hello: &Hello) -> bool {
-        let (own, other) = (self.incarnations().own, hello.incarnations.own);
+        let own = self.incarnations().own;
+        let other = hello.incarnations.own;
         hello.cluster == self.cluster() && own.number == other.number && own.tag != other.tag
     }
 
@@ -314,7 +318,8 @@ impl StoredIdentity {
             return Ok(Some(Self::decode(codec::unwrap_record(codec::Kind::NodeIdentity, &record)?)?));
         }
         let mut input = codec::unwrap_record_as(codec::VERSIONED_IDENTITY_FORMAT, codec::Kind::NodeIdentity, &record)?;
-        let (stored, supported) = (ClusterVersion::read_from(&mut input.clone())?, ClusterVersion::LATEST);
+        let stored = ClusterVersion::read_from(&mut input.clone())?;
+        let supported = ClusterVersion::LATEST;
         if stored > supported {
             return Err(Error::BinaryTooOld { stored, supported });
         }

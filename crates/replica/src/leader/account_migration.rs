@@ -35,8 +35,10 @@ pub(crate) async fn run(replica: Arc<Replica>, shards: Arc<dyn ShardData>) {
     let mut poll = tokio::time::interval(RETRY_INTERVAL);
     poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut changes = replica.state.watch(Aggregate::Moves);
-    let (mut first, mut latest) = (0, 0);
-    let (mut active, mut migrations) = (BTreeSet::<u64>::new(), JoinSet::<u64>::new());
+    let mut first = 0;
+    let mut latest = 0;
+    let mut active = BTreeSet::<u64>::new();
+    let mut migrations = JoinSet::<u64>::new();
     loop {
         tokio::select! {
             biased;
@@ -61,7 +63,8 @@ pub(crate) async fn run(replica: Arc<Replica>, shards: Arc<dyn ShardData>) {
                 continue;
             }
             latest = id;
-            let (replica, shards) = (replica.clone(), shards.clone());
+            let replica = replica.clone();
+            let shards = shards.clone();
             migrations.spawn(async move {
                 let driver =
                     MigrationDriver { replica: &replica, shards: shards.as_ref(), account: &account, home_epoch };
@@ -222,7 +225,8 @@ impl MigrationDriver<'_> {
                 shard = self.replica.shard().0,
                 "aborting account migration: destination region did not respond before the deadline"
             );
-            let (account, home_epoch) = (self.account.clone(), self.home_epoch);
+            let account = self.account.clone();
+            let home_epoch = self.home_epoch;
             propose(self.replica, Command::Move(MoveStep::Abort { account, home_epoch })).await;
         }
     }
@@ -276,7 +280,8 @@ mod tests {
 
     #[test]
     fn stalled_effects_do_not_starve_migrations() {
-        let (ann, mut memory) = (AccountId::new(b"ann").unwrap(), Memory::default());
+        let ann = AccountId::new(b"ann").unwrap();
+        let mut memory = Memory::default();
         let home = RegionIndex(1);
         let stalled =
             || Effect::RevokeStatusIndexes { shard: None, account: ann.clone(), home, status_indexes: vec![1] };

@@ -96,7 +96,9 @@ mod tests {
         let Query::Directory(account) = query else { panic!("{query:?}") };
         // The local replica lags and knows no accounts.
         let known = level == Consistency::Linearizable && account.as_bytes() == b"ann";
-        let (claim, home, state) = (ClaimId([1; 16]), RegionIndex(1), DirectoryState::Claimed);
+        let claim = ClaimId([1; 16]);
+        let home = RegionIndex(1);
+        let state = DirectoryState::Claimed;
         Ok(Answer::Directory(known.then_some(DirectoryEntry { account, claim, home, state })))
     }
 

@@ -87,7 +87,8 @@ async fn run_timers(replica: Arc<Replica>, shards: Arc<dyn ShardData>) {
         };
         for ticket in approved.into_iter().take(SAGAS_MAX.saturating_sub(sagas.len())) {
             driven.insert(ticket);
-            let (replica, shards) = (replica.clone(), shards.clone());
+            let replica = replica.clone();
+            let shards = shards.clone();
             sagas.spawn(async move {
                 let _ = timeout(STEP_TIMEOUT, resume_saga(&replica, shards.as_ref(), ticket)).await;
             });

@@ -102,7 +102,8 @@ impl Outbox {
 
     /// Delivers one batch of the lane's effects, and returns the ids of those that need no further attempt.
     async fn deliver_batch(&self, Lane { is_deferred, unreachable, first }: &mut Lane) -> Vec<u64> {
-        let (replica, shards) = (self.replica.as_ref(), self.shards.as_ref());
+        let replica = self.replica.as_ref();
+        let shards = self.shards.as_ref();
         // Migrations have their own driver. Both kinds filtered here can be numerous during a region outage.
         let is_wanted = |item: &OutboxItem| match &item.effect {
             effect if is_deferred_at_target(replica, effect) != *is_deferred => false,
@@ -175,7 +176,10 @@ pub(super) fn scan_outbox(
     is_wanted: impl Fn(&OutboxItem) -> bool,
 ) -> Result<Vec<OutboxItem>, ReadError> {
     let next = Shard::of(view)?.next_effect;
-    let (mut wanted, mut lowest, mut from, mut scanned) = (Vec::new(), None, *first, 0);
+    let mut wanted = Vec::new();
+    let mut lowest = None;
+    let mut from = *first;
+    let mut scanned = 0;
     while wanted.len() < EFFECTS_PER_SCAN_MAX && scanned < EFFECTS_SCANNED_MAX {
         let items = view.outbox(from, EFFECTS_PER_SCAN_MAX)?;
         let (Some(head), Some(last)) = (items.first(), items.last()) else { break };
@@ -201,27 +205,35 @@ fn route_effect(shards: &dyn ShardData, item: &OutboxItem) -> Option<(ShardId, C
             (map.ticket(ticket)?, Command::Settle { ticket: *ticket, outcome: outcome.clone() })
         }
         Effect::ConfirmClaim { account, claim, home_epoch } => {
-            let (account, claim, home_epoch) = (account.clone(), *claim, *home_epoch);
+            let account = account.clone();
+            let claim = *claim;
+            let home_epoch = *home_epoch;
             (map.directory(&account)?, Command::ConfirmClaim { account, claim, home_epoch })
         }
         Effect::MarkDeleted { account, claim } => {
-            let (account, claim) = (account.clone(), *claim);
+            let account = account.clone();
+            let claim = *claim;
             (map.directory(&account)?, Command::MarkDeleted { account, claim })
         }
         Effect::AttachCode { account, ticket, requester, lookup } => {
-            let (account, ticket, requester) = (account.clone(), *ticket, requester.clone());
+            let account = account.clone();
+            let ticket = *ticket;
+            let requester = requester.clone();
             (map.directory(&account)?, Command::AttachCode { account, ticket, requester, lookup: *lookup })
         }
         Effect::HoldCode { account, ticket } => {
-            let (account, ticket) = (account.clone(), *ticket);
+            let account = account.clone();
+            let ticket = *ticket;
             (map.directory(&account)?, Command::HoldCode { account, ticket })
         }
         Effect::DetachCode { account, ticket } => {
-            let (account, ticket) = (account.clone(), *ticket);
+            let account = account.clone();
+            let ticket = *ticket;
             (map.directory(&account)?, Command::DetachCode { account, ticket })
         }
         Effect::RevokeStatusIndexes { account, home, shard, status_indexes } => {
-            let (account, status_indexes) = (account.clone(), status_indexes.clone());
+            let account = account.clone();
+            let status_indexes = status_indexes.clone();
             (
                 shard.unwrap_or_else(|| map.initial_account_owner(*home, &account)),
                 Command::Move(MoveStep::RevokeStatusIndexes { account, status_indexes }),

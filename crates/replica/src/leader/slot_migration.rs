@@ -70,7 +70,8 @@ impl SlotMigrator {
     /// The id of the replica that is to bootstrap a new shard: that of an assigned voter, or else the local one. `None`
     /// until the shard is assigned and such a replica is open.
     fn bootstrap_replica(&self, shard: ShardId) -> Option<u64> {
-        let (registry, local) = (self.registry.latest(), self.running.get(shard).map(|replica| replica.id));
+        let registry = self.registry.latest();
+        let local = self.running.get(shard).map(|replica| replica.id);
         if !registry.is_partial() {
             return local;
         }
@@ -151,8 +152,8 @@ impl MigrationDriver<'_> {
             tracing::warn!(shard = split.to.0, "new shard has no leader; bootstrapping a replacement");
             map.with_new_shard(split.from, split.slots)
         } else {
-            let (old, new) =
-                (self.context.leaders.status(split.from).await?, self.context.leaders.status(split.to).await?);
+            let old = self.context.leaders.status(split.from).await?;
+            let new = self.context.leaders.status(split.to).await?;
             let votes = new.members.iter().filter(|member| member.is_voter && member.is_reachable).count();
             let needed = old.members.iter().filter(|member| member.is_voter).count();
             let wanted = self.context.registry.latest().policy(map.home(split.from)).voters;
@@ -170,7 +171,9 @@ impl MigrationDriver<'_> {
             // Hands over the slots fenced so far, and ensures that nothing is frozen for an unreachable destination.
             let learn = SlotMigrationStep::Learn { shard: transfer.to, map: Box::new(map.clone()) };
             self.submit_with_retries(transfer.to, learn).await?;
-            let (epoch, remaining, frozen) = (map.epoch, map.remaining_slots(), shard.ownership?.frozen);
+            let epoch = map.epoch;
+            let remaining = map.remaining_slots();
+            let frozen = shard.ownership?.frozen;
             if remaining.is_empty() {
                 drop(scan);
                 return self.finish(epoch, transfer).await;
@@ -335,7 +338,8 @@ impl MigrationDriver<'_> {
 /// Reads the records for the next keys, up to the limits of one batch.
 fn read_batch(view: &dyn View, epoch: u64, keys: &mut impl Iterator<Item = Key>) -> Result<SlotBatch, ReadError> {
     let Shard { time_ms, idle_ms, .. } = Shard::of(view)?;
-    let (mut records, mut bytes) = (Vec::new(), 0);
+    let mut records = Vec::new();
+    let mut bytes = 0;
     for key in keys.take(SLOT_BATCH_RECORDS_MAX) {
         let Some(record) = view.get(&key)? else { continue };
         bytes += record.size_estimate();

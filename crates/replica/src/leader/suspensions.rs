@@ -44,7 +44,8 @@ pub(crate) async fn run(replica: Arc<Replica>, shards: Arc<dyn ShardData>) {
     round.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         round.tick().await;
-        let (mut after, unreachable) = (None, Mutex::default());
+        let mut after = None;
+        let unreachable = Mutex::default();
         while replica.is_leader() && replica.state.has_suspensions() {
             let read = replica.state.read(|view, _| view.suspensions(after.as_ref(), PAGE_ACCOUNTS));
             let page = replica.ok_or_report(read).unwrap_or_default();
@@ -92,7 +93,9 @@ async fn resolve(
         Some(UnlinkOutcome::Undecided) | None => return,
     };
     tracing::info!(shard = replica.shard().0, %session, has_ended, "home region decided a suspended session");
-    let (account, session, request) = (account.clone(), *session, unlink.request);
+    let account = account.clone();
+    let session = *session;
+    let request = unlink.request;
     propose(replica, Command::Lift { account, session, request, has_ended }).await;
 }
 
@@ -151,10 +154,13 @@ mod tests {
 
     #[tokio::test]
     async fn session_resumes_only_after_a_final_refusal() {
-        let (signer, request, signature) = (SessionId([1; 16]), RequestId([3; 16]), Signature([0; 64]));
+        let signer = SessionId([1; 16]);
+        let request = RequestId([3; 16]);
+        let signature = Signature([0; 64]);
         let unlink = SignedUnlink { signer, request, auth_epoch: 4, nonce: Vec::new(), signature };
         let pending = (AccountId::new(b"ann").unwrap(), ENDED.session, unlink);
-        let (claim, state) = (ClaimId([5; 16]), DirectoryState::Home { home_epoch: 1 });
+        let claim = ClaimId([5; 16]);
+        let state = DirectoryState::Home { home_epoch: 1 };
         let entry = DirectoryEntry { account: pending.0.clone(), claim, home: RegionIndex(0), state };
         let epoch = |auth_epoch| Rejection::EpochChanged { auth_epoch };
         for (refusal, expected) in [

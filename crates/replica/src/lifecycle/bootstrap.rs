@@ -183,7 +183,8 @@ impl Bootstrap {
             let reasons = self.peers.disconnected_reasons();
             return Err(if reasons.is_empty() { error } else { BootstrapBlocked::Disconnected(reasons.join("; ")) });
         }
-        let (name, peers) = (&self.identity.name, &self.seed_peers);
+        let name = &self.identity.name;
+        let peers = &self.seed_peers;
         match peers.keys().next() {
             Some(bootstrap_node) if bootstrap_node == name => {}
             Some(bootstrap_node) if peers.contains_key(name) => {

@@ -25,7 +25,8 @@ struct Logged {
 
 impl ShardEvents {
     pub(super) fn log_changes(&mut self, replica: &Replica) {
-        let (shard, logged) = (replica.shard().0, self.0.entry(replica.shard()).or_default());
+        let shard = replica.shard().0;
+        let logged = self.0.entry(replica.shard()).or_default();
         let leader = replica.leader().map(|leader| (leader, replica.term()));
         if let Some((name, term)) = leader.as_ref().filter(|_| leader != logged.leader) {
             tracing::info!(shard, leader = name, term, "leader changed");

@@ -223,7 +223,8 @@ impl Lifecycle {
             }
             self.close(shard).await;
             let first = incarnation::with_incarnation(1, self.identity.incarnations().own.number);
-            let (member, last) = (self.node.member(), log_id(first, first));
+            let member = self.node.member();
+            let last = log_id(first, first);
             self.log_writer
                 .write(single_voter_batch(shard, bootstrap_replica, member, last, FIRST_GENERATION)?)
                 .await?;

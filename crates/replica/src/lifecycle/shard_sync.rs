@@ -57,7 +57,8 @@ pub(crate) struct ShardSync {
 impl ShardSync {
     /// Creates and deletes local replicas as the shard map changes, until aborted.
     pub(crate) async fn run(self: Arc<Self>) {
-        let (mut maps, mut joins) = (self.shard_map.watch(), JoinSet::new());
+        let mut maps = self.shard_map.watch();
+        let mut joins = JoinSet::new();
         let mut joining = BTreeSet::new();
         loop {
             let map = maps.borrow_and_update().clone();

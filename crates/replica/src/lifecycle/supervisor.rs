@@ -34,7 +34,8 @@ pub(crate) struct Supervisor {
 
 impl Supervisor {
     pub(crate) async fn run(self) {
-        let (mut comparisons, mut events) = (Comparisons::default(), ShardEvents::default());
+        let mut comparisons = Comparisons::default();
+        let mut events = ShardEvents::default();
         // An error that repeats is logged once.
         let mut rebuild_errors = BTreeMap::<ShardId, String>::new();
         loop {

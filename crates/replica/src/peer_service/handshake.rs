@@ -38,7 +38,8 @@ impl Handshakes {
         authenticated: &Caller,
         responses: &mpsc::Sender<Frame>,
     ) -> Option<(Hello, NodeInfo)> {
-        let (identity, reports) = (&self.identity, &self.reports);
+        let identity = &self.identity;
+        let reports = &self.reports;
         let report = PeerReport::decode(&frame.report)?;
         let hello = Hello::decode(frame.payload.clone()).ok();
         let hello = hello.filter(|hello| frame.kind() == Kind::Hello && authenticated.may_act_as(&hello.name));

@@ -192,8 +192,9 @@ impl PeerStream {
                 let Ok(permit) = self.in_flight.clone().try_acquire_owned() else {
                     return self.refuse(&frame, Failure::Overloaded).await;
                 };
-                let (requests, responses, name) =
-                    (self.service.requests.clone(), self.responses.clone(), caller.name.clone());
+                let requests = self.service.requests.clone();
+                let responses = self.responses.clone();
+                let name = caller.name.clone();
                 tokio::spawn(async move {
                     let result = requests.handle(&name, &frame).await;
                     let _ = responses.send(frame.response(result)).await;

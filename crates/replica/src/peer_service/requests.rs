@@ -37,7 +37,8 @@ pub(crate) struct Requests {
 impl Requests {
     /// Handles a request that needs no ordering.
     pub(super) async fn handle(&self, caller: &str, frame: &Frame) -> Result<Bytes, PeerError> {
-        let (shard, payload) = (ShardId(frame.shard), frame.payload.clone());
+        let shard = ShardId(frame.shard);
+        let payload = frame.payload.clone();
         match frame.kind() {
             Kind::Submit => {
                 let span = frame.span("serve submit");

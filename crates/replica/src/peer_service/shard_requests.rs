@@ -66,7 +66,8 @@ impl ShardRequests {
 
     /// Handles MAY_DELETE on the leader: succeeds if neither the committed nor the latest membership has the replica.
     pub(crate) async fn serve_may_delete(&self, shard: ShardId, payload: Bytes) -> Result<Bytes, PeerError> {
-        let (id, replica) = (u64::decode(payload)?, self.running.get(shard).ok_or(Failure::NoReplica)?);
+        let id = u64::decode(payload)?;
+        let replica = self.running.get(shard).ok_or(Failure::NoReplica)?;
         let is_member = || {
             let metrics = replica.raft.metrics();
             let metrics = metrics.borrow_watched();

@@ -187,7 +187,8 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
         let Some(UnsentAppend { request, current_at, .. }) = self.unsent.take() else { return Ok(()) };
         let is_in_burst = append_bytes(&request) < LARGE_APPEND_BYTES;
         let call = self.target.send(&request, current_at, is_in_burst).await?;
-        let (prev_log_id, last_entry) = (request.prev_log_id, request.entries.last().map(|entry| entry.log_id));
+        let prev_log_id = request.prev_log_id;
+        let last_entry = request.entries.last().map(|entry| entry.log_id);
         let counter = if last_entry.is_some() { &self.sent_with_entries } else { &self.sent_empty };
         counter.increment(1);
         let deadline = Instant::now() + self.timeout;

@@ -110,7 +110,8 @@ impl Batcher {
     /// Adds the queued commands to `start`, up to the limits of one entry.
     pub(super) fn finish(&mut self, Start { held: mut batch, last, .. }: Start) -> Vec<Proposal> {
         let mut bytes: usize = batch.iter().map(|it| it.invocation.command.properties().weight).sum();
-        let (held, mut last) = (batch.len(), Some(last));
+        let held = batch.len();
+        let mut last = Some(last);
         batch.reserve((self.queue.len() + 1).min(ENTRY_COMMANDS_MAX));
         while batch.len() < ENTRY_COMMANDS_MAX && !batch.last().is_some_and(|it| it.invocation.command.ends_entry()) {
             let Some(next) = last.take().or_else(|| self.queue.try_recv().ok()) else { break };
@@ -155,7 +156,8 @@ mod tests {
 
     /// The time and size of each entry, if commands arrive at these times. Time is paused, so the times are exact.
     async fn entries(arrivals: &[(u64, Delay)], time_limit_ms: u64) -> Vec<(u128, usize)> {
-        let ((sender, queue), began) = (mpsc::channel(ENTRY_COMMANDS_MAX), Instant::now());
+        let (sender, queue) = mpsc::channel(ENTRY_COMMANDS_MAX);
+        let began = Instant::now();
         let arrive = async move {
             for (at_ms, delay) in arrivals {
                 sleep_until(began + Duration::from_millis(*at_ms)).await;
@@ -164,7 +166,8 @@ mod tests {
             sleep(2 * DEFERRAL_MAX).await;
         };
         let propose = async {
-            let (mut batcher, mut entries) = (Batcher::new(queue), Vec::new());
+            let mut batcher = Batcher::new(queue);
+            let mut entries = Vec::new();
             while let Some(start) = batcher.start().await {
                 entries.push((began.elapsed().as_millis(), batcher.finish(start).len()));
                 sleep(Duration::from_millis(COMMIT_MS)).await;

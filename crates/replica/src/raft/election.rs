@@ -90,7 +90,8 @@ mod tests {
     #[test]
     fn timer_starts_before_minimum_election_timeout() {
         let timings = Timings { heartbeat_ms: 75, election_min_ms: 250, election_max_ms: 500 };
-        let (quiet, timer) = (quiet_ticks(timings), ElectionTimer::new(Arc::new(Pacing::new(timings))));
+        let quiet = quiet_ticks(timings);
+        let timer = ElectionTimer::new(Arc::new(Pacing::new(timings)));
         assert!(!timer.is_quiescent(quiet), "a replica without leader contact may need to campaign immediately");
         timer.record_leader_contact();
         // Contact was up to 75 ms before the first tick, so the third tick is at most 225 ms after it.

@@ -118,7 +118,8 @@ impl LogStore {
             committed: read_meta(engine.as_ref(), shard, MetaKey::Committed)?,
             ..State::default()
         };
-        let (state, grown) = (Mutex::new(state), Notify::new());
+        let state = Mutex::new(state);
+        let grown = Notify::new();
         Ok(Self(Arc::new(Inner { shard, engine, writer, health, failpoints, state, grown })))
     }
 

@@ -131,7 +131,8 @@ mod tests {
     #[test]
     fn slots_are_aligned_with_the_heartbeats() {
         for (heartbeat_ms, now_ms, slot_ms) in [(75, 0, 25), (75, 24, 25), (75, 51, 75), (30, 11, 20), (900, 30, 50)] {
-            let (pacing, tick_at) = (pacing(heartbeat_ms), Instant::now());
+            let pacing = pacing(heartbeat_ms);
+            let tick_at = Instant::now();
             pacing.on_tick(tick_at);
             let slot = pacing.next_slot(tick_at + Duration::from_millis(now_ms));
             assert_eq!(slot - tick_at, Duration::from_millis(slot_ms));

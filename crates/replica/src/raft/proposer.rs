@@ -70,10 +70,12 @@ impl Proposer {
 
     /// Proposes queued commands in batches until the queue is closed.
     pub(crate) async fn run(mut self, queue: mpsc::Receiver<Proposal>, waves: Arc<Waves>) {
-        let (mut batcher, mut commit_time) = (Batcher::new(queue), Duration::ZERO);
+        let mut batcher = Batcher::new(queue);
+        let mut commit_time = Duration::ZERO;
         while let Some(start) = batcher.start().await {
             let _in_flight = if start.is_busy { waves.join(|| batcher.queued(), commit_time).await } else { None };
-            let (batch, proposed_at) = (batcher.finish(start), Instant::now());
+            let batch = batcher.finish(start);
+            let proposed_at = Instant::now();
             self.propose(batch).await;
             commit_time = proposed_at.elapsed();
         }
@@ -81,7 +83,8 @@ impl Proposer {
 
     async fn propose(&mut self, batch: Vec<Proposal>) {
         let now = Instant::now();
-        let (mut invocations, mut waiting) = (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
+        let mut invocations = Vec::with_capacity(batch.len());
+        let mut waiting = Vec::with_capacity(batch.len());
         for Proposal { invocation, deadline, reply, .. } in batch {
             if deadline < now {
                 let _ = reply.send(Err(self.expiry_error().into()));

@@ -131,7 +131,8 @@ impl Purger {
             let full_at = self.retention.full_at(first).max(log.last_index() + 1);
             let _ = timeout(INTERVAL, log.wait_for_index(full_at)).await;
             first = first.max(log.first_index());
-            let (range, applied) = ((first, log.last_index()), state.applied_index());
+            let range = (first, log.last_index());
+            let applied = state.applied_index();
             let replicated = replicated_index(raft, state.shard, &self.peers);
             let pinned = self.snapshots.pinned_index(state.shard.0);
             let point = log.with_sizes(|sizes| {

@@ -23,7 +23,8 @@ impl QuorumAck {
     ///
     /// The time and the index come from one sample. A later time says nothing about an earlier commit index.
     pub(crate) fn latest(raft: &Raft) -> Option<Self> {
-        let (now, metrics) = (Instant::now(), raft.metrics());
+        let now = Instant::now();
+        let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         // openraft counts only acknowledgements from others.
         let is_sole_voter =

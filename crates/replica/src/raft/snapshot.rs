@@ -120,7 +120,8 @@ pub async fn send_snapshot(
 ) -> Result<Vote, StreamingError<Types>> {
     let id = crate::base::runtime::Runtime::thread_rng().next_u64();
     let mut cursor = Cursor::default();
-    let (mut sequence, mut large) = (0, None);
+    let mut sequence = 0;
+    let mut large = None;
     loop {
         // Only a receiver that has taken the first chunk gets a turn, so that an unreachable one blocks no other.
         if sequence > 0 && large.is_none() {

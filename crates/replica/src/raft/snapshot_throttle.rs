@@ -121,8 +121,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn large_snapshots_queue_and_pin_the_log_until_after_they_end() {
         let throttle = SnapshotThrottle::new(1_000);
-        let (first, second) =
-            (throttle.begin_large((7, 1), 30, false).await, throttle.begin_large((7, 2), 20, false).await);
+        let first = throttle.begin_large((7, 1), 30, false).await;
+        let second = throttle.begin_large((7, 2), 20, false).await;
         assert!(throttle.begin_large((8, 1), 5, false).now_or_never().is_none());
         assert!(throttle.begin_large((8, 2), 5, true).now_or_never().is_some(), "a voter skips the queue");
         drop(second);

@@ -47,7 +47,8 @@ impl StateMachine {
             touched: Vec::new(),
             effects: false,
         };
-        let (mut replies, mut events) = (Replies::default(), Vec::new());
+        let mut replies = Replies::default();
+        let mut events = Vec::new();
         match entry.payload {
             EntryPayload::Blank => {}
             EntryPayload::Membership(membership) => {
@@ -132,7 +133,8 @@ impl RaftStateMachine<Types> for StateMachine {
             if responder.is_none() && is_large(&entry) && self.log.last_index() == entry.log_id.index + 1 {
                 self.let_acknowledgement_pass().await;
             }
-            let (linked_accounts, index) = (self.state.failpoints().linked_accounts_in(&entry), entry.log_id.index);
+            let linked_accounts = self.state.failpoints().linked_accounts_in(&entry);
+            let index = entry.log_id.index;
             let replies = self.apply_one(entry, responder.is_some()).map_err(|error| self.record_error(error))?;
             self.state.failpoints().reach(APPLIED, &linked_accounts, index).await;
             if let Some(responder) = responder {

@@ -60,7 +60,9 @@ impl Waves {
     /// Yields while the queue of any gathering shard grows, so that commands that are already being read or verified
     /// join the wave. It uses no timer, so an idle runtime returns at once.
     async fn gather(&self, queued: impl Fn() -> usize) {
-        let (mut own, mut all, mut idle_yields) = (queued(), self.arrivals.load(Ordering::Relaxed), 0);
+        let mut own = queued();
+        let mut all = self.arrivals.load(Ordering::Relaxed);
+        let mut idle_yields = 0;
         for _ in 0..GATHER_YIELDS_MAX {
             if own + 1 >= GATHER_COMMANDS || idle_yields == GATHER_IDLE_YIELDS {
                 return;
@@ -84,7 +86,9 @@ mod tests {
     /// Runs a shard that starts after `start_ms` and proposes four entries. Time is paused, so the times at which it
     /// proposes them are exact.
     async fn propose(waves: &Waves, start_ms: u64, commit_ms: u64, queued: usize) -> Vec<u128> {
-        let (began, commit_time, mut times_ms) = (Instant::now(), Duration::from_millis(commit_ms), Vec::new());
+        let began = Instant::now();
+        let commit_time = Duration::from_millis(commit_ms);
+        let mut times_ms = Vec::new();
         sleep(Duration::from_millis(start_ms)).await;
         for _ in 0..4 {
             let _in_flight = waves.join(|| queued, commit_time).await;

@@ -120,9 +120,12 @@ impl AvailabilityMonitor {
             debouncer.update(false, true, Instant::now());
             return Availability { why, has_served: debouncer.has_served, ..Availability::default() };
         }
-        let (unready, mut degraded, mut cut_off) = (self.readiness.unready_shards(), Vec::new(), BTreeSet::new());
+        let unready = self.readiness.unready_shards();
+        let mut degraded = Vec::new();
+        let mut cut_off = BTreeSet::new();
         for (shard, reason) in &unready {
-            let (quorum, reason) = (self.quorum(*shard), format!("shard {shard}: {reason}"));
+            let quorum = self.quorum(*shard);
+            let reason = format!("shard {shard}: {reason}");
             cut_off.extend((quorum == Quorum::Unknown).then_some(*shard));
             match quorum {
                 // Peers take a moment to notice that a leader is gone.
@@ -179,7 +182,8 @@ impl AvailabilityMonitor {
     }
 
     fn quorum(&self, shard: ShardId) -> Quorum {
-        let (replica, peers) = (self.running.get(shard), self.peers.all());
+        let replica = self.running.get(shard);
+        let peers = self.peers.all();
         if replica.as_ref().is_some_and(|replica| replica.has_live_leader())
             || peers.iter().any(|peer| peer.replica_report(shard).is_some_and(|report| report.has_leader))
         {
@@ -214,7 +218,8 @@ mod tests {
 
     #[test]
     fn slow_election_does_not_make_the_node_available() {
-        let (mut debouncer, start) = (unavailable(2_500), Instant::now());
+        let mut debouncer = unavailable(2_500);
+        let start = Instant::now();
         for (at_s, expected) in [(0, false), (5, false), (8, true)] {
             debouncer.update(true, false, start + Duration::from_secs(at_s));
             assert_eq!(debouncer.is_available, expected, "at {at_s} s");
@@ -223,7 +228,8 @@ mod tests {
 
     #[test]
     fn only_a_certain_or_lasting_verdict_takes_effect() {
-        let (mut debouncer, start) = (unavailable(500), Instant::now());
+        let mut debouncer = unavailable(500);
+        let start = Instant::now();
         for (at_s, verdict, is_certain, expected) in [
             (0, true, false, false),
             (2, false, false, false),

@@ -104,7 +104,8 @@ impl Readiness {
     }
 
     fn unready_shards(&self) -> Vec<(ShardId, String)> {
-        let (name, is_decommissioning) = (&self.identity.name, self.placement.is_leaving());
+        let name = &self.identity.name;
+        let is_decommissioning = self.placement.is_leaving();
         let unready = self.shard_map.latest().shards().into_iter().filter_map(|(shard, _)| {
             if !self.needs_replica(shard) {
                 return (!self.routes.has_leader(shard))

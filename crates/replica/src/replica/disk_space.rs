@@ -23,7 +23,8 @@ impl DiskSpace {
     pub(crate) fn update(&self, free_bytes: u64) {
         metrics::gauge!(crate::metrics::DISK_FREE_BYTES).set(free_bytes as f64);
         let is_low = free_bytes < if self.is_low() { RECOVERED_BYTES } else { LOW_BYTES };
-        let (is_exhausted, free_mib) = (free_bytes < EXHAUSTED_BYTES, free_bytes >> 20);
+        let is_exhausted = free_bytes < EXHAUSTED_BYTES;
+        let free_mib = free_bytes >> 20;
         match (self.is_low.swap(is_low, Ordering::Relaxed), is_low) {
             (false, true) => tracing::warn!(free_mib, "low on disk space: handing leadership to other nodes"),
             (true, false) => tracing::info!(free_mib, "enough disk space is free again"),
@@ -58,7 +59,9 @@ mod tests {
 
     #[test]
     fn low_disk_lets_a_slot_migration_end_but_not_advance() {
-        let (source, destination, disk) = (ShardId(100), ShardId(10_000), DiskSpace::default());
+        let source = ShardId(100);
+        let destination = ShardId(10_000);
+        let disk = DiskSpace::default();
         disk.update(200 << 20);
         let requested = ShardMap::initial(&["north".to_owned()], 1).split(source).unwrap();
         let moving = requested.with_stage(Stage::Moving);
@@ -74,7 +77,8 @@ mod tests {
     fn reserve_is_kept_for_sign_outs() {
         let account = AccountId::new(b"alice").unwrap();
         let unlink = Command::Unlink { account: account.clone(), session: SessionId([1; 16]) };
-        let (other, disk) = (Command::SetLimit { account, limit: 5 }, DiskSpace::default());
+        let other = Command::SetLimit { account, limit: 5 };
+        let disk = DiskSpace::default();
         for (free_mib, expected) in
             [(300, [true, true]), (255, [true, false]), (63, [false, false]), (300, [true, false]), (320, [true, true])]
         {

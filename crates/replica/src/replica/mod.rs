@@ -104,7 +104,8 @@ impl Replica {
     pub async fn start(parts: ReplicaParts, config: Arc<openraft::Config>, network: Network) -> Result<Self, Error> {
         let machine = StateMachine::new(parts.state.clone(), parts.log.clone());
         mutant!(let lease = crate::mutants::ReadLease::new(network.peers.clone()));
-        let (raft_cell, pacing) = (network.raft.clone(), network.pacing.clone());
+        let raft_cell = network.raft.clone();
+        let pacing = network.pacing.clone();
         let withdrawals = network.withdrawals.clone();
         let started = Raft::new(parts.id, config, network, parts.log, machine).await;
         let raft: Raft = started.map_err(|error| Error::Raft(error.to_string()))?;
@@ -263,7 +264,8 @@ impl Replica {
     /// Whether the scanned QR reference or code derives from a ticket key that this node lacks.
     fn lacks_ticket_key(&self, command: &Command) -> bool {
         let (Command::Scan { ticket, .. } | Command::ScanCode { ticket, .. }) = command else { return false };
-        let (keys, found) = (self.ticket_keys(), self.state.read(|view, _| view.get(&Key::Ticket(*ticket))));
+        let keys = self.ticket_keys();
+        let found = self.state.read(|view, _| view.get(&Key::Ticket(*ticket)));
         matches!(found, Ok(Some(Record::Ticket(ticket))) if keys.is_key_removed(&ticket))
     }
 
@@ -394,7 +396,8 @@ impl Replica {
 
     /// Like [`Self::age_ms`], but a leader may have this many `unapplied` committed entries.
     fn age_ms_ignoring(&self, unapplied: u64) -> Option<u64> {
-        let (ack, applied_index) = (QuorumAck::latest(&self.raft), self.state.applied_index());
+        let ack = QuorumAck::latest(&self.raft);
+        let applied_index = self.state.applied_index();
         match ack.and_then(|ack| ack.confirms(applied_index + unapplied)) {
             Some(at) => Some(at_most_ms(at.elapsed())),
             None => self.freshness.age_ms(applied_index),

@@ -43,7 +43,8 @@ use crate::routing::exchange::Exchange;
 pub(super) async fn assemble(options: Options) -> Result<Arc<Replicas>, Error> {
     crate::metrics::describe();
     let raft_config = raft_config(options.timings)?;
-    let (engine, name) = (options.engine.as_ref(), &options.node.name);
+    let engine = options.engine.as_ref();
+    let name = &options.node.name;
     check_data_dir(engine, name, &options.settings, &options.map, options.build.supports)?;
     let identity = Identity::load(engine, &options.log_writer, name, &options.env).await?;
     let identity = Arc::new(identity.with_features_of(&options.settings));

@@ -102,7 +102,8 @@ impl ShardVerifier {
             Key::Account(id) => *self.summary.accounts.entry(id.slot().0.into()).or_default() += 1,
             // Copied, because a slice would keep its whole chunk in memory.
             Key::RegionKeys | Key::Registry | Key::Map => {
-                let (key, value) = (Bytes::copy_from_slice(&stored.key), Bytes::copy_from_slice(&stored.value));
+                let key = Bytes::copy_from_slice(&stored.key);
+                let value = Bytes::copy_from_slice(&stored.value);
                 self.summary.shared_records.push(BackupRecord { key, value });
             }
             _ => {}

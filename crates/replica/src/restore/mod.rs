@@ -132,7 +132,8 @@ fn begin<'a>(
     if !can_restore_into(engine)? {
         return unrecoverable("the data directory already belongs to a cluster; restore into an empty one");
     }
-    let (first, end) = (0_u32.to_be_bytes(), keys::NODE.0.to_be_bytes());
+    let first = 0_u32.to_be_bytes();
+    let end = keys::NODE.0.to_be_bytes();
     let clear = Column::ALL.map(|column| Write::DeleteRange(column, first.to_vec(), end.to_vec()));
     engine.commit(clear.into_iter().chain([StoredIdentity::restore_marker()]).collect(), Durability::Synced)?;
     Ok(Rebuild::new(engine, identity(backup, target, env), env, incarnation, on_progress).of_backup(target.region))

@@ -105,7 +105,8 @@ pub(super) fn summarize(header: BackupHeader, shards: &[BackupShardSummary]) -> 
     }
     let mut all = BackupTrailer::default();
     for BackupShardSummary { shard, totals, accounts, shared_records } in shards {
-        let (shard, totals) = (ShardId(*shard), totals.unwrap_or_default());
+        let shard = ShardId(*shard);
+        let totals = totals.unwrap_or_default();
         if let Err(cause) = shared_records.iter().try_for_each(|record| verifier.check_record(shard, record)) {
             return damaged(format!("a record of shard {shard} in its manifest: {cause}"));
         }
@@ -152,7 +153,8 @@ struct Verifier {
 impl Verifier {
     fn new(header: BackupHeader) -> Result<Self, Error> {
         let BackupHeader { format, cluster, incarnation, cluster_version, settings, node, wall_ms, shards } = header;
-        let (cluster_version, settings) = (ClusterVersion(cluster_version), Settings(settings));
+        let cluster_version = ClusterVersion(cluster_version);
+        let settings = Settings(settings);
         if format > BACKUP_FORMAT || cluster_version > ClusterVersion::LATEST {
             return unrecoverable(format!(
                 "this binary is too old for the backup, which has format {format} and cluster version \

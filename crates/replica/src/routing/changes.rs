@@ -80,7 +80,8 @@ impl RemoteWatchers {
     fn wanted(&self, shard: ShardId) -> Option<(BTreeSet<ChangeKey>, oneshot::Receiver<()>)> {
         let mut shards = self.shards.lock();
         let remote = shards.get_mut(&shard)?;
-        let (keys, (sender, is_outdated)) = (remote.watchers.keys(WANTED_MAX)?, oneshot::channel());
+        let keys = remote.watchers.keys(WANTED_MAX)?;
+        let (sender, is_outdated) = oneshot::channel();
         remote.wanted = Some((keys.clone(), sender));
         Some((keys, is_outdated))
     }
@@ -168,7 +169,8 @@ impl ChangeWatches {
     }
 
     async fn follow(&self, shard: ShardId) {
-        let (watchers, mut watched_at) = (&self.remote, Instant::now());
+        let watchers = &self.remote;
+        let mut watched_at = Instant::now();
         // The source's name and its applied index.
         let mut cursor: Option<(String, u64)> = None;
         let mut was_replaced = false;

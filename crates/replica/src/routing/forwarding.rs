@@ -90,7 +90,9 @@ impl Forwarder {
             return (Some(peer), response);
         }
         let route = self.routes.route(shard);
-        let (mut redirect, mut asked, mut last) = (None, Vec::new(), Err(CallError::NotSent));
+        let mut redirect = None;
+        let mut asked = Vec::new();
+        let mut last = Err(CallError::NotSent);
         let mut guesses = route.leader.iter().chain(&known).chain(&route.readers);
         while asked.len() < ATTEMPTS_MAX {
             let is_new = |peer: &&Arc<PeerConnection>| !asked.iter().any(|other| Arc::ptr_eq(peer, other));

@@ -171,7 +171,8 @@ impl Router {
     /// Submits at the leader. Just after a leader's connection has closed, a command that had no effect is repeated,
     /// because the election then takes less time than a client's backoff. All attempts share one time limit.
     async fn submit_to_leader(&self, shard: ShardId, submission: &mut Submission) -> Result<CommitResult, ShardError> {
-        let (started, time_limit_ms) = (Instant::now(), submission.propose_within_ms);
+        let started = Instant::now();
+        let time_limit_ms = submission.propose_within_ms;
         loop {
             let error = match self.submit_to_leader_once(shard, submission).await {
                 Err(error @ ShardError::Unavailable { .. }) if self.leader_streams.closed_within(TRANSFER_WAIT) => {

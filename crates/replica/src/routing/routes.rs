@@ -105,7 +105,8 @@ impl Routes {
     }
 
     fn compute_routes(&self, redirects: &BTreeMap<ShardId, (String, Instant)>) -> BTreeMap<ShardId, Arc<Route>> {
-        let (registry, peers) = (self.registry.latest(), self.peers.all());
+        let registry = self.registry.latest();
+        let peers = self.peers.all();
         let mut hosts = BTreeMap::<_, Vec<_>>::new();
         for peer in &peers {
             for report in peer.with_report(|report| report.replicas.clone()).unwrap_or_default() {

@@ -102,7 +102,8 @@ impl Default for RecordCache {
         let cache = Cache::with(EXPECTED_RECORDS, BYTES_MAX, Weight, Hasher::default(), DefaultLifecycle::default());
         let indexes =
             Cache::with(EXPECTED_RECORDS, INDEX_BYTES_MAX, Weight, Hasher::default(), DefaultLifecycle::default());
-        let (hasher, lifecycle) = (Hasher::default(), DefaultLifecycle::default());
+        let hasher = Hasher::default();
+        let lifecycle = DefaultLifecycle::default();
         let finished = Cache::with(EXPECTED_RECORDS, FINISHED_TICKETS_MAX, UnitWeighter, hasher, lifecycle);
         Self { cache, indexes, finished, next_namespace: AtomicU64::new(0) }
     }

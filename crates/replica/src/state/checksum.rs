@@ -106,7 +106,9 @@ pub(crate) async fn run(state: Arc<State>) {
 async fn compute(state: &State, snapshot: StateSnapshot) -> Result<(Checksum, u64, SlotSizes), Error> {
     let StateSnapshot { read, applied, generation, .. } = snapshot;
     let data = SnapshotData::Frozen { read, shard: state.shard, generation, health: state.health().clone() };
-    let (mut cursor, mut digest, mut bytes) = (Cursor::default(), Digest([0; 32]), 0);
+    let mut cursor = Cursor::default();
+    let mut digest = Digest([0; 32]);
+    let mut bytes = 0;
     let mut slot_sizes = SlotSizes::default();
     while let Some(pairs) = data.chunk(&mut cursor)? {
         let before = bytes;

@@ -142,7 +142,8 @@ impl State {
         engine.commit(leftovers, Durability::Buffered)?;
         let Shard { time_ms, suspended_accounts, .. } =
             load_shard(StateView::new(engine.as_ref(), shard, generation), shard_map)?;
-        let (seen_at_ms, namespace) = (env.clock.monotonic_ms(), records.new_namespace());
+        let seen_at_ms = env.clock.monotonic_ms();
+        let namespace = records.new_namespace();
         let timer_floor = TimerFloor::default();
         let live = LiveState { generation, applied, membership, time_ms, seen_at_ms, namespace, timer_floor };
         Ok(Self {
@@ -263,7 +264,8 @@ impl State {
         self.context.records.apply_changes(live.namespace, change.changes);
         live.membership = record.membership;
         live.applied = Some(change.log_id);
-        let (before_ms, now_ms) = (live.time_ms, change.time_ms.unwrap_or(live.time_ms));
+        let before_ms = live.time_ms;
+        let now_ms = change.time_ms.unwrap_or(live.time_ms);
         if let Some(time_ms) = change.time_ms {
             live.time_ms = time_ms;
             live.seen_at_ms = self.context.env.clock.monotonic_ms();
@@ -285,7 +287,9 @@ impl State {
 
     pub fn freeze(&self) -> Result<StateSnapshot, Error> {
         let live = self.live.read();
-        let (applied, membership, generation) = (live.applied, live.membership.clone(), live.generation);
+        let applied = live.applied;
+        let membership = live.membership.clone();
+        let generation = live.generation;
         mutant!(let late = self.late_label.take());
         mutant! { if let Some(read) = late { return Ok(StateSnapshot { read, applied, membership, generation }) } }
         Ok(StateSnapshot { read: self.context.engine.snapshot()?, applied, membership, generation })
@@ -328,7 +332,8 @@ impl State {
         self.context.log_writer.write(vec![put_meta(self.shard, MetaKey::Applied, &record)]).await?;
         {
             let mut live = self.live.write();
-            let (seen_at_ms, namespace) = (self.context.env.clock.monotonic_ms(), self.context.records.new_namespace());
+            let seen_at_ms = self.context.env.clock.monotonic_ms();
+            let namespace = self.context.records.new_namespace();
             mutant!(let namespace = crate::mutants::keep_cache_namespace(live.namespace, namespace));
             let timer_floor = TimerFloor::default();
             *live = LiveState { generation, applied, membership, time_ms, seen_at_ms, namespace, timer_floor };

@@ -88,7 +88,8 @@ impl SlotScan {
 
     /// The lowest covered slots among `slots`, stopping at `keys_max` keys or `slots_max` slots.
     pub(crate) fn lowest(&self, slots: &Slots, keys_max: usize, slots_max: usize) -> Slots {
-        let (scan_state, mut count) = (self.0.lock(), 0);
+        let scan_state = self.0.lock();
+        let mut count = 0;
         let fits = |slot: &Slot| {
             let fits = count < keys_max && scan_state.covered.contains(*slot);
             count += scan_state.keys.get(slot).map_or(0, BTreeSet::len);

@@ -113,7 +113,8 @@ mod tests {
 
     #[test]
     fn relayed_address_is_tried_but_neither_replaces_nor_spreads() {
-        let (addresses, mut known) = (DirectAddresses::new(None, &BTreeMap::new()), Vec::new());
+        let addresses = DirectAddresses::new(None, &BTreeMap::new());
+        let mut known = Vec::new();
         addresses.observe("b", "10.0.0.2:7401", &BTreeMap::new());
         assert_eq!(addresses.next_new("b", &mut known).now_or_never().unwrap(), "10.0.0.2:7401");
         addresses.observe("c", "", &relayed("b", "10.0.0.2:7401"));

@@ -180,12 +180,14 @@ mod tests {
 
     /// The number of frames in each message when six tasks that are ready together queue one frame each.
     async fn message_sizes(is_announced: bool) -> Vec<usize> {
-        let (burst, (queue, outgoing)) = (Burst::default(), mpsc::channel(FRAMES_QUEUED_MAX));
+        let burst = Burst::default();
+        let (queue, outgoing) = mpsc::channel(FRAMES_QUEUED_MAX);
         let messages = burst.clone().batch_frames(outgoing).map(|message| message.frames.len());
         let sizes = tokio::spawn(messages.collect::<Vec<_>>());
         tokio::spawn(async move {
             for shard in 0..6 {
-                let (burst, queue) = (burst.clone(), queue.clone());
+                let burst = burst.clone();
+                let queue = queue.clone();
                 tokio::spawn(async move {
                     if is_announced {
                         burst.announce();

@@ -165,7 +165,8 @@ impl Reports {
 
     /// Why a peer's binary cannot take part in this node's cluster, if it cannot.
     pub(crate) fn too_old_reason(&self, name: &str, peer: &NodeInfo) -> Option<String> {
-        let (supported, needed) = (peer.build.supports, self.identity.cluster_version());
+        let supported = peer.build.supports;
+        let needed = self.identity.cluster_version();
         (supported < needed).then(|| {
             format!(
                 "the binary of node {name} is too old: it supports cluster version {supported}, but the cluster has \

@@ -44,7 +44,8 @@ impl RoundTrip {
         // Warn somewhat below the limit, because jitter already breaks heartbeats there.
         let limit = self.timings.round_trip_max();
         let is_too_long = *shortest > limit * 4 / 5;
-        let (round_trip_ms, limit_ms) = (shortest.as_millis(), limit.as_millis());
+        let round_trip_ms = shortest.as_millis();
+        let limit_ms = limit.as_millis();
         match (std::mem::replace(&mut self.is_too_long, is_too_long), is_too_long) {
             (false, true) => tracing::warn!(
                 peer,

@@ -56,7 +56,9 @@ async fn read_does_not_join_a_round_in_flight() {
 #[tokio::test(start_paused = true)]
 async fn cancelled_or_unpolled_read_delays_no_other() {
     let (reads, mut rounds) = start();
-    let (cancelled, _unpolled, patient) = (read(&reads, 1), read(&reads, 1), read(&reads, 1));
+    let cancelled = read(&reads, 1);
+    let _unpolled = read(&reads, 1);
+    let patient = read(&reads, 1);
     let round = rounds.recv().await.unwrap();
     drop(cancelled);
     round.send(Ok(())).unwrap();
@@ -66,7 +68,8 @@ async fn cancelled_or_unpolled_read_delays_no_other() {
 #[tokio::test(start_paused = true)]
 async fn stuck_round_times_out_and_does_not_hold_up_the_next() {
     let (reads, mut rounds) = start();
-    let (started, early) = (Instant::now(), read(&reads, 3));
+    let started = Instant::now();
+    let early = read(&reads, 3);
     let _stuck = rounds.recv().await.unwrap();
     let late = read(&reads, 1);
     rounds.recv().await.unwrap().send(Ok(())).unwrap();

@@ -65,8 +65,11 @@ fn sizes_follow_truncations_and_purges() {
 #[test]
 fn timer_floor_changes_no_scan() {
     for seed in 0..50 {
-        let (mut rng, engine, mut floor) = (StdRng::seed_from_u64(seed), SimEngine::new(), TimerFloor::default());
-        let (view, mut stored) = (StateView::new(&*engine, ShardId(100), 1), BTreeSet::<u64>::new());
+        let mut rng = StdRng::seed_from_u64(seed);
+        let engine = SimEngine::new();
+        let mut floor = TimerFloor::default();
+        let view = StateView::new(&*engine, ShardId(100), 1);
+        let mut stored = BTreeSet::<u64>::new();
         for _ in 0..200 {
             let due_ms = rng.random_range(0..40);
             let change = match stored.first().copied().filter(|_| rng.random_bool(0.5)) {

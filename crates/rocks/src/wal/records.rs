@@ -60,7 +60,8 @@ pub(super) fn scan(
 
 fn sequence_numbers(batch: &[u8]) -> Option<Range<u64>> {
     let (first, rest) = batch.split_first_chunk()?;
-    let (first, count) = (u64::from_le_bytes(*first), u32::from_le_bytes(*rest.first_chunk()?));
+    let first = u64::from_le_bytes(*first);
+    let count = u32::from_le_bytes(*rest.first_chunk()?);
     Some(first..first.saturating_add(count.into()))
 }
 

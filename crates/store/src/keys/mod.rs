@@ -223,7 +223,8 @@ pub fn parse_record(bytes: &[u8]) -> Result<Key, Malformed> {
 /// The inverse of [`state()`]. Accepts only canonical encodings.
 pub fn parse_state(key: &[u8]) -> Result<(ShardId, u32, Key), Malformed> {
     let mut reader = KeyReader(key);
-    let (shard, generation) = (ShardId(reader.u32()?), reader.u32()?);
+    let shard = ShardId(reader.u32()?);
+    let generation = reader.u32()?;
     let key = parse_key(&mut reader)?;
     reader.end().map(|()| (shard, generation, key))
 }

@@ -60,7 +60,8 @@ fn payload() -> AccountPayload {
 }
 
 fn records() -> Vec<(Key, Record)> {
-    let (account, home_epoch) = (samples::account_id(), 4);
+    let account = samples::account_id();
+    let home_epoch = 4;
     let effect = Effect::MoveHome { account: account.clone(), home_epoch };
     let ended = Effect::RevokeStatusIndexes {
         shard: None,
@@ -79,7 +80,8 @@ fn records() -> Vec<(Key, Record)> {
 }
 
 fn entries() -> Vec<Entry> {
-    let (account, home_epoch) = (samples::account_id(), 4);
+    let account = samples::account_id();
+    let home_epoch = 4;
     let of = || account.clone();
     let steps = [
         MoveStep::Stage(Box::new(AccountPayload {
@@ -143,7 +145,8 @@ fn payload_with_foreign_records_is_refused() {
 
 #[test]
 fn account_records_are_complete_and_exclusive() {
-    let (engine, mut memory) = (SimEngine::new(), Memory::default());
+    let engine = SimEngine::new();
+    let mut memory = Memory::default();
     let changes: Vec<Change> = samples::records().into_iter().chain(records()).map(|(k, r)| (k, Some(r))).collect();
     engine.commit(writes(SHARD, 0, &changes), Durability::Buffered).unwrap();
     for neighbour in [299, 301] {

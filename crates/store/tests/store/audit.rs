@@ -36,7 +36,8 @@ fn record() -> Record {
 
 #[test]
 fn round_trips_and_matches_golden_file() {
-    let (key, record) = (Key::Account(samples::account_id()), record());
+    let key = Key::Account(samples::account_id());
+    let record = record();
     let bytes = codec::encode_record(&record);
     assert_eq!(codec::decode_record(&key, &bytes), Ok(record));
     assert_eq!(hex(&bytes), GOLDEN.trim_end(), "the format has changed");

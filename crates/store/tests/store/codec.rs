@@ -189,7 +189,8 @@ fn unknown_command_is_malformed() {
 fn query_with_too_many_sessions_is_malformed() {
     let refused = Some(Malformed("number of sessions in a query"));
     for (count, error) in [(SESSIONS_PER_QUERY_MAX, None), (SESSIONS_PER_QUERY_MAX + 1, refused)] {
-        let (account, session) = (samples::account_id(), samples::primary().id);
+        let account = samples::account_id();
+        let session = samples::primary().id;
         for query in [Query::Sessions(vec![(account, session); count]), Query::FindSessions(None, vec![session; count])]
         {
             assert_eq!(codec::decode_query(&codec::encode_query(&query)).err(), error);

@@ -33,7 +33,8 @@ fn codes(status: Option<CodeState>) -> Codes {
 }
 
 fn effects() -> Vec<Effect> {
-    let (account, ticket) = (samples::account_id(), TicketId([1; 16]));
+    let account = samples::account_id();
+    let ticket = TicketId([1; 16]);
     let requester = samples::ticket(TicketState::Open).requester;
     vec![
         Effect::AttachCode { account: account.clone(), ticket, requester, lookup: None },
@@ -69,7 +70,8 @@ fn records() -> Vec<(Key, Record)> {
 }
 
 fn commands() -> Vec<Command> {
-    let (account, ticket) = (samples::account_id(), TicketId([1; 16]));
+    let account = samples::account_id();
+    let ticket = TicketId([1; 16]);
     let requester = samples::ticket(TicketState::Open).requester;
     let approval = samples::approval(ApprovalKind::Link);
     vec![

@@ -148,9 +148,11 @@ fn commands() -> Vec<Command> {
 }
 
 fn version_3_commands() -> Vec<Command> {
-    let (account, claim, device_key) = (account_id, ClaimId::after_deletion(2), key(KeyType::Ed25519));
-    let (device, recovery) =
-        (|| samples::session(1).device, |step| Command::AccountRecovery { account: account(), step });
+    let account = account_id;
+    let claim = ClaimId::after_deletion(2);
+    let device_key = key(KeyType::Ed25519);
+    let device = || samples::session(1).device;
+    let recovery = |step| Command::AccountRecovery { account: account(), step };
     let progress =
         WebhookProgress { cursor: vec![b'A'; 64 * 1_024], error: "\u{10FFFF}".repeat(200), ..Default::default() };
     vec![
@@ -177,14 +179,18 @@ fn key(key_type: KeyType) -> PublicKey {
 
 /// One command for each place where a command of cluster version 1 can carry a device key.
 fn with_device_key(device_key: PublicKey) -> Vec<Command> {
-    let (device, requester) = (|| samples::session(1).device, samples::ticket(TicketState::Open).requester);
+    let device = || samples::session(1).device;
+    let requester = samples::ticket(TicketState::Open).requester;
     let scan = || Scan { approver_key: device_key, ..samples::scan() };
     let session = || Session { device_key, ..samples::session(2) };
     let account = || Account { sessions: vec![session().into()], ..samples::account() };
     let tombstone = || Tombstone { session: session(), ..samples::tombstone(2) };
-    let (signer, nonce, signature) = (SESSION, vec![4; 24], Signature([5; 64]));
+    let signer = SESSION;
+    let nonce = vec![4; 24];
+    let signature = Signature([5; 64]);
     let unlink = SignedUnlink { signer, request: REQUEST, auth_epoch: 3, nonce, signature };
-    let (id, platform) = (account_id, "web".into());
+    let id = account_id;
+    let platform = "web".into();
     let lost = LostSession { account: id(), session: SESSION, device_key, key_generation: 5, platform, set_version: 6 };
     let ticket = |ticket: Ticket| stage_slots((Key::Ticket(TICKET), Record::Ticket(ticket.into())));
     let change = |change| stage_account((Key::Change(id(), 5), Record::Change(change)));
@@ -221,7 +227,8 @@ fn with_device_key(device_key: PublicKey) -> Vec<Command> {
 }
 
 fn link(device_key: PublicKey, approver_key: Option<PublicKey>, companions_max: Option<u32>) -> Command {
-    let (device, approval) = (samples::session(1).device, samples::approval(ApprovalKind::Link));
+    let device = samples::session(1).device;
+    let approval = samples::approval(ApprovalKind::Link);
     Command::Link { ticket: TICKET, device_key, device, approval, approver_key, companions_max }
 }
 
@@ -232,7 +239,8 @@ fn install(account: Account, tombstones: Vec<Tombstone>) -> Command {
 }
 
 fn stage_account(record: (Key, Record)) -> Command {
-    let (account, records) = (account_id(), vec![record]);
+    let account = account_id();
+    let records = vec![record];
     let payload = AccountPayload { account, from: REGION, shard: None, home_epoch: 1, time_ms: 2, idle_ms: 3, records };
     Command::Move(MoveStep::Stage(Box::new(payload)))
 }
@@ -243,7 +251,9 @@ fn stage_slots(record: (Key, Record)) -> Command {
 }
 
 fn ticket_commands() -> Vec<Command> {
-    let (account, ticket, device_key) = (account_id, TICKET, key(KeyType::Ed25519));
+    let account = account_id;
+    let ticket = TICKET;
+    let device_key = key(KeyType::Ed25519);
     let requester = || samples::ticket(TicketState::Open).requester;
     let attach = |lookup| Command::AttachCode { account: account(), ticket, requester: requester(), lookup };
     let terms = TicketTerms {
@@ -254,7 +264,9 @@ fn ticket_commands() -> Vec<Command> {
         companions_max: None,
         code_tries_max: 3,
     };
-    let (method, terms, code_digest) = (Method::Qr, Some(terms), None);
+    let method = Method::Qr;
+    let terms = Some(terms);
+    let code_digest = None;
     vec![
         Command::Open {
             ticket,
@@ -277,7 +289,8 @@ fn ticket_commands() -> Vec<Command> {
 }
 
 fn account_commands() -> Vec<Command> {
-    let (account, session) = (account_id, SESSION);
+    let account = account_id;
+    let session = SESSION;
     let report = |account| Report {
         account,
         companion: session,
@@ -303,7 +316,8 @@ fn account_commands() -> Vec<Command> {
 }
 
 fn account_steps() -> Vec<Command> {
-    let (device_key, device) = (key(KeyType::Ed25519), samples::session(1).device);
+    let device_key = key(KeyType::Ed25519);
+    let device = samples::session(1).device;
     let recoveries = [
         AccountRecoveryStep::Start { device_key, device, end_companions: true, wait_ms: 1 },
         AccountRecoveryStep::Complete { device_key, ends: vec![SESSION] },
@@ -319,7 +333,9 @@ fn account_steps() -> Vec<Command> {
 }
 
 fn registry_steps() -> Vec<Command> {
-    let (text, id, request) = (|| "text".to_owned(), RegionKeyId([1; 32]), REQUEST);
+    let text = || "text".to_owned();
+    let id = RegionKeyId([1; 32]);
+    let request = REQUEST;
     let node = Node { id: 1, address: text(), site: Site { region: REGION, zone: text() } };
     let registry = [
         RegistryStep::Announce { name: text(), node },
@@ -348,7 +364,9 @@ fn registry_steps() -> Vec<Command> {
 }
 
 fn migration_steps() -> Vec<Command> {
-    let (account, home_epoch, epoch) = (account_id, 1, 2);
+    let account = account_id;
+    let home_epoch = 1;
+    let epoch = 2;
     let moves = [
         MoveStep::Fence { account: account(), home_epoch },
         MoveStep::Abort { account: account(), home_epoch },

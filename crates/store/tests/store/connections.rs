@@ -17,7 +17,8 @@ fn connection() -> Connection {
 }
 
 fn records() -> [(Key, Record); 3] {
-    let (account, stub) = (samples::account(), Stub { status_index: 6, ..samples::stub() });
+    let account = samples::account();
+    let stub = Stub { status_index: 6, ..samples::stub() };
     let connected = Session { status_index: 5, connection: Some(connection()), ..samples::session(2) };
     [
         (Key::Shard, Record::Shard(Shard { last_status_index: 7, ..Shard::default() })),
@@ -30,7 +31,8 @@ fn records() -> [(Key, Record); 3] {
 }
 
 fn entry() -> Entry {
-    let (account, session) = (samples::account_id(), SessionId([1; 16]));
+    let account = samples::account_id();
+    let session = SessionId([1; 16]);
     let command = Command::Connect { account, session, gateway: "east".into(), continues: 2 };
     Entry {
         assigns_status_indexes: true,

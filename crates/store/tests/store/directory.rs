@@ -25,7 +25,8 @@ fn round_trips_and_matches_golden_file() {
     let bytes = codec::encode_record(&Record::Map(map()));
     assert_eq!(codec::decode_record(&Key::Map, &bytes), Ok(Record::Map(map())));
     let mut actual = format!("record {}\n", hex(&bytes));
-    let (account, state) = (AccountId::new(b"ann").unwrap(), DirectoryState::Home { home_epoch: 2 });
+    let account = AccountId::new(b"ann").unwrap();
+    let state = DirectoryState::Home { home_epoch: 2 };
     let entry = DirectoryEntry { account: account.clone(), claim: ClaimId([7; 16]), home: RegionIndex(1), state };
     let records = vec![(Key::Directory(account), Record::Directory(entry))];
     let stage = SlotMigrationStep::Stage(Box::new(SlotBatch { epoch: 4, time_ms: 5, idle_ms: 6, records }));
@@ -42,7 +43,8 @@ fn round_trips_and_matches_golden_file() {
 #[test]
 fn map_without_one_slot_set_per_directory_shard_is_refused() {
     for (shards, sets) in [(0, 0), (2, 0), (2, 1), (2, 3)] {
-        let (directory, directory_slots) = ((1..=shards).map(ShardId).collect(), vec![Slots::default(); sets]);
+        let directory = (1..=shards).map(ShardId).collect();
+        let directory_slots = vec![Slots::default(); sets];
         let bytes = codec::encode_record(&Record::Map(Box::new(ShardMap { directory, directory_slots, ..*map() })));
         let error = codec::decode_record(&Key::Map, &bytes).unwrap_err();
         assert!(error.to_string().contains("slots of the directory shards"), "{error}");

@@ -40,7 +40,8 @@ fn round_trips() {
     for repair in repairs() {
         check_entry(entry_of(Command::Repair(repair)));
     }
-    let (some, sessions) = (Some(samples::account_id()), vec![SessionId([1; 16]), SessionId([2; 16])]);
+    let some = Some(samples::account_id());
+    let sessions = vec![SessionId([1; 16]), SessionId([2; 16])];
     for after in [None, some.clone()] {
         check_query(Query::FindSessions(after, sessions.clone()));
     }
@@ -52,7 +53,8 @@ fn round_trips() {
 
 #[test]
 fn matches_golden_file() {
-    let (key, timer) = (Key::Replayed(stub().session), Key::Timer(1, Timer::ForgottenRemoval(stub().session)));
+    let key = Key::Replayed(stub().session);
+    let timer = Key::Timer(1, Timer::ForgottenRemoval(stub().session));
     let record = codec::encode_record(&Record::Stub(stub()));
     assert_eq!(codec::decode_record(&key, &record), Ok(Record::Stub(stub())));
     let shard = Record::Shard(kindred_core::state_machine::state::Shard { recovered_ms: 7, ..Default::default() });

@@ -29,8 +29,10 @@ const LAST: EventPosition = EventPosition { number: 258, wall_ms: 9 };
 
 /// One event of each kind.
 fn batch(number: u64) -> EventBatch {
-    let (primary, session) = (SessionSummary::from(&samples::primary()), SessionSummary::from(&samples::session(2)));
-    let (device, operator) = (|| samples::session(3).device, || Actor::Operator("backend:app:left".into()));
+    let primary = SessionSummary::from(&samples::primary());
+    let session = SessionSummary::from(&samples::session(2));
+    let device = || samples::session(3).device;
+    let operator = || Actor::Operator("backend:app:left".into());
     let kinds = [
         EventKind::AccountRegistered(primary.clone()),
         EventKind::AccountDeleted(operator()),
@@ -44,7 +46,8 @@ fn batch(number: u64) -> EventBatch {
         EventKind::HandoffStalled { companion: SESSION, owner: Side::Companion },
     ];
     let event = |(sequence, kind)| AccountEvent { account: account_id(), sequence, set_version: 20, kind };
-    let (position, previous) = (EventPosition { number, ..LAST }, EventPosition { number: 1, wall_ms: 2 });
+    let position = EventPosition { number, ..LAST };
+    let previous = EventPosition { number: 1, wall_ms: 2 };
     EventBatch { position, previous, events: (1..).zip(kinds).map(event).collect() }
 }
 
@@ -85,7 +88,8 @@ fn entries() -> Vec<Entry> {
     let Session { device_key, device, .. } = samples::session(3);
     let step =
         AccountRecoveryStep::StartAfterLogin { device_key, device, end_companions: true, wait_ms: 8, login_age_ms: 9 };
-    let (tick, start) = (entry_of(Command::Tick), entry_of(Command::AccountRecovery { account: account_id(), step }));
+    let tick = entry_of(Command::Tick);
+    let start = entry_of(Command::AccountRecovery { account: account_id(), step });
     commands.into_iter().map(entry_of).chain([Entry { event_retention_ms: 5, ..tick }, start]).collect()
 }
 
@@ -129,7 +133,8 @@ fn matches_golden_file() {
 
 #[test]
 fn batches_are_paged_in_order_and_only_the_sequence_migrates_with_an_account() {
-    let (engine, mut memory) = (SimEngine::new(), Memory::default());
+    let engine = SimEngine::new();
+    let mut memory = Memory::default();
     let batches = [1, 255, 256, u64::MAX].map(|number| (Key::Events(number), Record::Events(batch(number))));
     let other = (Key::EventSequence(AccountId::new(b"anna\0").unwrap()), Record::EventSequence(1));
     let all = records().into_iter().take(8).chain(batches).chain([other]);
@@ -161,7 +166,8 @@ fn mutated_record_is_refused_or_round_trips() {
         let payload = codec::unwrap_record(kind, &codec::encode_record(record)).unwrap();
         let mut refused = 0;
         for _ in 0..500 {
-            let (mut bytes, at) = (payload.to_vec(), random.below(payload.len()));
+            let mut bytes = payload.to_vec();
+            let at = random.below(payload.len());
             bytes[at] = u8::try_from(random.below(256)).unwrap();
             match codec::decode_record(key, &codec::wrap_record(kind, &bytes)) {
                 Ok(decoded) => check_record(key, decoded),

@@ -13,7 +13,8 @@ const GOLDEN: &str = include_str!("golden.txt");
 
 #[test]
 fn matches_golden_file() {
-    let (mut actual, shard) = (String::new(), ShardId(258));
+    let mut actual = String::new();
+    let shard = ShardId(258);
     let mut line = |name: String, bytes: &[u8]| writeln!(actual, "{name} {}", hex(bytes)).unwrap();
     for (n, (key, record)) in samples::records().into_iter().enumerate() {
         line(format!("key.{n}.{}", variant_name(&key)), &keys::state(shard, 1, &key));

@@ -23,7 +23,9 @@ fn manifest() -> Manifest {
 }
 
 fn report() -> Report {
-    let (account, source_seen_ms, companion_seen_ms) = (account_id(), Some(0), None);
+    let account = account_id();
+    let source_seen_ms = Some(0);
+    let companion_seen_ms = None;
     Report {
         account,
         companion: COMPANION,
@@ -84,7 +86,8 @@ fn round_trips() {
 
 #[test]
 fn handoffs_are_among_the_records_that_migrate_with_an_account() {
-    let (engine, mut memory) = (SimEngine::new(), Memory::default());
+    let engine = SimEngine::new();
+    let mut memory = Memory::default();
     let changes: Vec<Change> = vec![
         (Key::Account(account_id()), Some(Record::Account(samples::account().into()))),
         (Key::Handoff(account_id(), COMPANION), Some(Record::Handoff(handoffs().remove(0)))),

@@ -13,7 +13,8 @@ use crate::support::{check_entry, check_query, check_record};
 
 #[test]
 fn p256_keys_round_trip_as_33_bytes() {
-    let (account, device_key) = (samples::account_id(), SecretKey::new(KeyType::P256, &[1; 32]).public_key());
+    let account = samples::account_id();
+    let device_key = SecretKey::new(KeyType::P256, &[1; 32]).public_key();
     let mut mixed = samples::account();
     mixed.sessions[0].device_key = device_key;
     check_record(&Key::Account(account.clone()), Record::Account(mixed.into()));

@@ -16,7 +16,8 @@ fn id<const N: usize>(random: &mut Random) -> [u8; N] {
 
 fn key(random: &mut Random) -> Key {
     let number = [0, 1, 255, 256, u64::MAX][random.below(5)];
-    let (ticket, request) = (TicketId(id(random)), RequestId(id(random)));
+    let ticket = TicketId(id(random));
+    let request = RequestId(id(random));
     let account = account(random);
     match random.below(24) {
         0 => Key::Shard,

@@ -74,7 +74,8 @@ async fn failed_sync_fails_queued_and_later_batches() {
 
 #[tokio::test(start_paused = true)]
 async fn paced_writer_groups_batches_and_reports_failure_first() {
-    let (engine, reported) = (SimEngine::new(), Arc::new(AtomicUsize::new(0)));
+    let engine = SimEngine::new();
+    let reported = Arc::new(AtomicUsize::new(0));
     let counter = reported.clone();
     let on_failure: OnFailure = Box::new(move |_| _ = counter.fetch_add(1, Ordering::Relaxed));
     let pace = Arc::new(|| Duration::from_millis(100));
@@ -110,7 +111,8 @@ async fn full_disk_is_not_fatal() {
 async fn full_disk_fails_the_rest_of_the_chain() {
     let engine = SimEngine::new();
     let writer = LogWriter::run_task(engine.clone());
-    let (log, another) = (writer.chained(), writer.chained());
+    let log = writer.chained();
+    let another = writer.chained();
     engine.set_free_bytes(Some(50));
     assert!(matches!(log.write(put(0, 100)).await, Err(Error::Full)));
     let (later, independent) = tokio::join!(log.write(put(1, 1)), another.write(put(2, 1)));

@@ -86,7 +86,8 @@ fn matches_golden_file() {
 
 #[test]
 fn cluster_version_2_matches_golden_file() {
-    let (version, settings) = (ClusterVersion(2), Settings::default().with(REGIONS, "eu, us").with(ISSUER, ""));
+    let version = ClusterVersion(2);
+    let settings = Settings::default().with(REGIONS, "eu, us").with(ISSUER, "");
     let record = Record::Registry(Registry { cluster_version: version, settings: settings.clone(), ..registry() });
     let steps = [
         RegistryStep::Finalize { version, settings },

@@ -52,7 +52,9 @@ fn registry() -> Registry {
 }
 
 fn region_keys() -> RegionKeys {
-    let (id, region, stage) = (RegionKeyId([1; 32]), RegionIndex(2), KeyStage::Passive { since_ms: 3 });
+    let id = RegionKeyId([1; 32]);
+    let region = RegionIndex(2);
+    let stage = KeyStage::Passive { since_ms: 3 };
     RegionKeys { version: 4, keys: vec![RegionKey { id, purpose: Purpose::Token, region, encrypted: vec![5], stage }] }
 }
 
@@ -99,7 +101,8 @@ fn records() -> Vec<(Key, Record)> {
 }
 
 fn commands() -> Vec<Command> {
-    let (claim, home) = (ClaimId([2; 16]), RegionIndex(3));
+    let claim = ClaimId([2; 16]);
+    let home = RegionIndex(3);
     let report = Report {
         account: account_id(),
         companion: SESSION,
@@ -153,7 +156,8 @@ fn queries() -> Vec<Query> {
 }
 
 fn answers() -> Vec<Answer> {
-    let (ticket, requester) = (TicketId([1; 16]), samples::ticket(TicketState::Open).requester);
+    let ticket = TicketId([1; 16]);
+    let requester = samples::ticket(TicketState::Open).requester;
     let code = CodeAnswer { ticket, requester, age_ms: 2, ttl_ms: 3, state: CodeState::Held };
     let accounts = [(true, false), (false, true)].map(|(is_locked, is_moving)| AccountSummary {
         id: account_id(),

@@ -10,7 +10,8 @@ use crate::samples;
 use crate::support::{Golden, check_entry, check_record, entry_of};
 
 fn ticket() -> Ticket {
-    let (place, origin) = ("Liège, Belgium".into(), "https://app.example".into());
+    let place = "Liège, Belgium".into();
+    let origin = "https://app.example".into();
     let context = RequesterContext { network: vec![4, 192, 0, 2, 0, 0, 0, 0], place, origin };
     Ticket { context: Some(context.into()), ..samples::ticket(TicketState::Open) }
 }

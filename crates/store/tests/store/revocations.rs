@@ -15,7 +15,8 @@ const GOLDEN: &str = include_str!("golden_revoked.txt");
 
 #[test]
 fn entries_are_paged_in_log_order() {
-    let (engine, mut memory) = (SimEngine::new(), Memory::default());
+    let engine = SimEngine::new();
+    let mut memory = Memory::default();
     let record = |log_index| (Key::Revoked(log_index), Some(Record::Revoked(samples::revoked())));
     let changes: Vec<Change> = [2, 255, 256, u64::MAX].map(record).into();
     for (shard, generation) in [(6, 0), (7, 0), (7, 1), (8, 0)] {
@@ -34,7 +35,8 @@ fn entries_are_paged_in_log_order() {
 
 #[test]
 fn matches_golden_file() {
-    let (key, timer) = (Key::Revoked(258), Key::Timer(1, Timer::RevokedRemoval(258)));
+    let key = Key::Revoked(258);
+    let timer = Key::Timer(1, Timer::RevokedRemoval(258));
     assert!(
         keys::state(ShardId(1), 1, &key) > keys::state(ShardId(1), 1, &Key::RegionKeys),
         "key order must match core"

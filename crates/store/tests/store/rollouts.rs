@@ -57,7 +57,8 @@ fn steps() -> Vec<LinkingStep> {
 
 #[test]
 fn round_trips_and_matches_golden_file() {
-    let (mut registry, mut golden) = (Registry::default(), Golden::default());
+    let mut registry = Registry::default();
+    let mut golden = Golden::default();
     for (n, step) in (0..).zip(steps()) {
         // An anonymous operator has an empty name, which must not be read as none.
         let operator = (!step.is_automatic()).then_some(if n == 0 { "ann" } else { "" });

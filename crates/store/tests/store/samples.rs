@@ -300,7 +300,8 @@ pub fn reply_record(reply: Reply) -> Record {
 }
 
 pub fn timers() -> Vec<Timer> {
-    let (ticket, request) = (TicketId([1; 16]), RequestId([2; 16]));
+    let ticket = TicketId([1; 16]);
+    let request = RequestId([2; 16]);
     vec![
         Timer::TicketDeadline(ticket),
         Timer::Saga(ticket),
@@ -406,8 +407,11 @@ fn later_records() -> Vec<(Key, Record)> {
 }
 
 pub fn commands() -> Vec<Command> {
-    let (account, ticket, claim) = (account_id(), TicketId([1; 16]), ClaimId([2; 16]));
-    let (device_key, device) = (PublicKey::ed25519([3; 32]), session(1).device);
+    let account = account_id();
+    let ticket = TicketId([1; 16]);
+    let claim = ClaimId([2; 16]);
+    let device_key = PublicKey::ed25519([3; 32]);
+    let device = session(1).device;
     let requester = Requester { device: device.clone(), location: "Ghent".into() };
     vec![
         Command::Claim { account: account.clone(), claim, home: RegionIndex(0) },
@@ -451,8 +455,10 @@ pub fn commands() -> Vec<Command> {
 
 /// Command samples that are listed last, like [`later_rejections`].
 fn later_commands() -> Vec<Command> {
-    let (account, session) = (account_id(), SessionId([4; 16]));
-    let (device_key, device) = (PublicKey::ed25519([3; 32]), self::session(1).device);
+    let account = account_id();
+    let session = SessionId([4; 16]);
+    let device_key = PublicKey::ed25519([3; 32]);
+    let device = self::session(1).device;
     vec![
         Command::Revoke { account: account.clone(), session },
         Command::Lock { account: account.clone(), locked: true },

@@ -123,7 +123,8 @@ fn observer_sees_only_visible_commits() {
             self.0.lock().push((batch.len(), visible_count));
         }
     }
-    let (engine, recorder) = (SimEngine::new(), std::sync::Arc::new(Recorder(parking_lot::Mutex::default())));
+    let engine = SimEngine::new();
+    let recorder = std::sync::Arc::new(Recorder(parking_lot::Mutex::default()));
     engine.observe(recorder.clone());
     engine.commit(put(b"1"), Buffered).unwrap();
     engine.commit([put(b"2"), put(b"3")].concat(), Synced).unwrap();

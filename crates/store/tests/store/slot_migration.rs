@@ -56,7 +56,8 @@ fn round_trips_and_matches_golden_file() {
         (Key::Map, Record::Map(map(Stage::Moving))),
         (Key::Shard, Record::Shard(Shard { ownership, ..Shard::default() })),
     ] {
-        let (at, bytes) = (keys::state(SHARD, 1, &key), codec::encode_record(&record));
+        let at = keys::state(SHARD, 1, &key);
+        let bytes = codec::encode_record(&record);
         assert_eq!(codec::decode_record(&key, &bytes), Ok(record));
         assert_eq!(keys::parse_state(&at), Ok((SHARD, 1, key)));
         actual += &format!("record {} {}\n", hex(&at), hex(&bytes));
@@ -82,8 +83,10 @@ fn abort_round_trips_and_matches_golden_file() {
     let kept = Leftovers { shard: SHARD, slots: Slots::range(512..640), start_epoch: 2, kept_for: Some(ShardId(100)) };
     let staged = Leftovers { shard: ShardId(100), slots: Slots::default(), kept_for: None, ..kept };
     let map = ShardMap { leftovers: vec![kept, staged], ..ShardMap::initial(&["eu".to_owned()], 2) };
-    let (record, entry) = (Record::Map(Box::new(map)), entry(SlotMigrationStep::Abort { start_epoch: 2 }));
-    let (record_bytes, entry_bytes) = (codec::encode_record(&record), codec::encode_entry(&entry));
+    let record = Record::Map(Box::new(map));
+    let entry = entry(SlotMigrationStep::Abort { start_epoch: 2 });
+    let record_bytes = codec::encode_record(&record);
+    let entry_bytes = codec::encode_entry(&entry);
     assert_eq!(codec::decode_record(&Key::Map, &record_bytes), Ok(record));
     assert_eq!(codec::decode_entry(&entry_bytes), Ok(entry));
     let actual = format!("record {}\nentry {}\n", hex(&record_bytes), hex(&entry_bytes));

@@ -44,7 +44,8 @@ fn assert_views_agree(engine: &Arc<SimEngine>, memory: &Memory) {
         }
     }
     for (account, n) in [("anna", 2), ("anna", 5), ("bert", 2), ("anna", 99)] {
-        let (account, key) = (AccountId::new(account.as_bytes()).unwrap(), PublicKey::ed25519([n; 32]));
+        let account = AccountId::new(account.as_bytes()).unwrap();
+        let key = PublicKey::ed25519([n; 32]);
         assert_eq!(view.ended_by_key(&account, &key).unwrap(), memory.ended_by_key(&account, &key).unwrap());
         for limit in [0, 1, 2, 100] {
             assert_eq!(view.tombstones(&account, limit).unwrap(), memory.tombstones(&account, limit).unwrap());
@@ -54,7 +55,8 @@ fn assert_views_agree(engine: &Arc<SimEngine>, memory: &Memory) {
 
 #[test]
 fn engine_view_matches_memory_view() {
-    let (engine, mut memory) = (SimEngine::new(), Memory::default());
+    let engine = SimEngine::new();
+    let mut memory = Memory::default();
     // Adjacent shards, which no range may reach into.
     for shard in [ShardId(299), ShardId(301)] {
         let foreign: Vec<Change> = samples::records().into_iter().map(|(k, r)| (k, Some(r))).collect();
@@ -135,7 +137,8 @@ fn generations_are_independent() {
 #[test]
 fn corrupt_record_is_an_error() {
     let engine = SimEngine::new();
-    let (key, account) = (Key::Account(samples::account_id()), Record::Account(samples::account().into()));
+    let key = Key::Account(samples::account_id());
+    let account = Record::Account(samples::account().into());
     let item = OutboxItem {
         id: 1,
         due_ms: 2,
@@ -161,7 +164,8 @@ fn corrupt_record_is_an_error() {
 #[test]
 fn key_index_resolves_to_stub() {
     let engine = SimEngine::new();
-    let (account, key) = (samples::account_id(), PublicKey::ed25519([50; 32]));
+    let account = samples::account_id();
+    let key = PublicKey::ed25519([50; 32]);
     commit(&engine, 0, &[ended(7, 10)]);
     let session = SessionId([7; 16]);
     let stub = Stub { session, ..samples::stub() };
@@ -181,8 +185,11 @@ fn key_index_resolves_to_stub() {
 
 #[test]
 fn explicit_key_index_change_overrides_tombstone() {
-    let (engine, mut memory) = (SimEngine::new(), Memory::default());
-    let (account, key, last) = (samples::account_id(), PublicKey::ed25519([50; 32]), SessionId([2; 16]));
+    let engine = SimEngine::new();
+    let mut memory = Memory::default();
+    let account = samples::account_id();
+    let key = PublicKey::ed25519([50; 32]);
+    let last = SessionId([2; 16]);
     let stub = Stub { session: last, ..samples::stub() };
     let deleted = [
         ended(7, 10),
@@ -196,11 +203,13 @@ fn explicit_key_index_change_overrides_tombstone() {
 
 #[test]
 fn key_index_format_is_stable() {
-    let (account, key) = (samples::account_id(), PublicKey::ed25519([50; 32]));
+    let account = samples::account_id();
+    let key = PublicKey::ed25519([50; 32]);
     let hash = key_hash(&account, &key);
     assert_eq!(hash.to_string(), "6c896c1ba712662427023a5d2fd94626060cab888b3bbf242fd0d08588006b0a");
     assert_ne!(key_hash(&AccountId::new(b"bert").unwrap(), &key), hash);
-    let (index, record) = (Key::KeyIndex(account, hash), Record::KeyIndex(SessionId([7; 16])));
+    let index = Key::KeyIndex(account, hash);
+    let record = Record::KeyIndex(SessionId([7; 16]));
     let bytes = codec::encode_record(&record);
     assert_eq!(bytes, codec::wrap_record(codec::Kind::KeyIndex, &[7; 16]));
     assert_eq!(codec::decode_record(&index, &bytes), Ok(record));

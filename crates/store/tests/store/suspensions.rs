@@ -23,7 +23,8 @@ fn account(name: &str) -> AccountId {
 }
 
 fn unlink() -> SignedUnlink {
-    let (signer, request) = (SessionId([1; 16]), RequestId([2; 16]));
+    let signer = SessionId([1; 16]);
+    let request = RequestId([2; 16]);
     SignedUnlink { signer, request, auth_epoch: 3, nonce: vec![4; 24], signature: Signature([5; 64]) }
 }
 
@@ -33,7 +34,8 @@ fn suspensions() -> Vec<Suspension> {
 }
 
 fn commands() -> [Command; 2] {
-    let (account, session) = (account("ann"), SessionId([6; 16]));
+    let account = account("ann");
+    let session = SessionId([6; 16]);
     [
         Command::Suspend { account: account.clone(), session, key: PublicKey::ed25519([7; 32]), unlink: unlink() },
         Command::Lift { account, session, request: RequestId([2; 16]), has_ended: true },
@@ -73,7 +75,8 @@ fn round_trips() {
 
 #[test]
 fn suspensions_are_paged_in_account_order() {
-    let (engine, mut memory) = (SimEngine::new(), Memory::default());
+    let engine = SimEngine::new();
+    let mut memory = Memory::default();
     let record = |name| (Key::Suspensions(account(name)), Some(Record::Suspensions(suspensions())));
     let changes: Vec<Change> = ["a", "a\0", "ab", "b"].map(record).into();
     for (shard, generation) in [(6, 0), (7, 0), (7, 1), (8, 0)] {
@@ -92,7 +95,8 @@ fn suspensions_are_paged_in_account_order() {
 
 #[test]
 fn matches_golden_file() {
-    let (key, session) = (Key::Suspensions(account("ann")), SessionId([6; 16]));
+    let key = Key::Suspensions(account("ann"));
+    let session = SessionId([6; 16]);
     let timer = Key::Timer(1, Timer::Suspension(account("ann"), session));
     let [suspend, lift] = commands().map(entry_of);
     let mut golden = Golden::default();

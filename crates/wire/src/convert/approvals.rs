@@ -43,8 +43,8 @@ mod tests {
             Failure::new(Reason::OutcomeUnknown).after(70),
             nonce::stale(&[9; 24]),
         ] {
-            let (unary, result) =
-                (Status::from(failure.clone()), decode_answer(encode_answer(3, Err(failure))).unwrap_err());
+            let unary = Status::from(failure.clone());
+            let result = decode_answer(encode_answer(3, Err(failure))).unwrap_err();
             assert_eq!(
                 (result.code(), result.message(), result.details()),
                 (unary.code(), unary.message(), unary.details())

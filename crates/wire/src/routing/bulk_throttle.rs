@@ -26,7 +26,8 @@ impl BulkThrottle {
     /// others.
     pub async fn wait_turn(&self) {
         // Queue in a separate task, because the caller is not polled while its client is not reading.
-        let (queue, mut turn) = (self.0.clone(), JoinSet::new());
+        let queue = self.0.clone();
+        let mut turn = JoinSet::new();
         turn.spawn(async move {
             let _turn = queue.acquire().await;
             yield_now().await;
@@ -45,10 +46,12 @@ mod tests {
 
     #[tokio::test]
     async fn later_task_overtakes_throttled_tasks() {
-        let (throttle, passed, mut tasks) =
-            (Arc::new(BulkThrottle::default()), Arc::new(AtomicUsize::new(0)), JoinSet::new());
+        let throttle = Arc::new(BulkThrottle::default());
+        let passed = Arc::new(AtomicUsize::new(0));
+        let mut tasks = JoinSet::new();
         for _ in 0..1_000 {
-            let (throttle, passed) = (throttle.clone(), passed.clone());
+            let throttle = throttle.clone();
+            let passed = passed.clone();
             tasks.spawn(async move {
                 throttle.wait_turn().await;
                 passed.fetch_add(1, Ordering::Relaxed);

@@ -180,10 +180,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn query_waits_for_next_ack() {
         let subscribers = Arc::<Subscribers>::default();
-        let (first, second) = (
-            subscribers.subscribe([1; 16], &[SHARD], false).unwrap(),
-            subscribers.subscribe([2; 16], &[SHARD], false).unwrap(),
-        );
+        let first = subscribers.subscribe([1; 16], &[SHARD], false).unwrap();
+        let second = subscribers.subscribe([2; 16], &[SHARD], false).unwrap();
         let _elsewhere = subscribers.subscribe([3; 16], &[ShardId(200)], false).unwrap();
         assert!(first.acknowledge(SHARD, at(7)));
         assert!(!first.acknowledge(ShardId(200), at(9)), "not subscribed to that shard");

@@ -202,8 +202,10 @@ impl Files {
             _ => validity.check_below_ca(now.as_secs())?,
         }
         let pair = |why| Error::Pair { certificate: self.certificate.clone(), key: self.key.clone(), why };
-        let (server, client) = (parts.server(verifier).map_err(pair)?, parts.client().map_err(pair)?);
-        let (server, client) = (Arc::new(server), Arc::new(client));
+        let server = parts.server(verifier).map_err(pair)?;
+        let client = parts.client().map_err(pair)?;
+        let server = Arc::new(server);
+        let client = Arc::new(client);
         Ok(Material { identity, names, policy: parts.policy, server, client, validity, bytes })
     }
 
@@ -226,7 +228,8 @@ impl Files {
         };
         let caller = policy.caller(names).map_err(|why| file_error(&self.certificate, why))?;
         if caller.role != Role::Node || !caller.may_act_as(name) {
-            let (role, found) = (caller.role.name(), &caller.name);
+            let role = caller.role.name();
+            let found = &caller.name;
             let why = format!("certificate is for {names}, which is {role} `{found}`; this node needs …/node/{name}");
             return Err(file_error(&self.certificate, format!("{why}, or a match in tls.roles.node")));
         }
@@ -332,7 +335,8 @@ impl ParsedFiles {
     }
 
     fn node_verifier(&self) -> NodeVerifier {
-        let (roots, provider) = (self.roots.clone(), self.provider.clone());
+        let roots = self.roots.clone();
+        let provider = self.provider.clone();
         NodeVerifier { roots, provider, policy: self.policy.clone() }
     }
 

@@ -146,7 +146,8 @@ impl Tls {
     /// Reloads the files every `interval` and whenever `trigger` is notified, and warns before the certificate
     /// expires. Never returns. A repeated error is logged once.
     pub async fn reload_loop(self: Arc<Self>, interval: Duration, trigger: Arc<Notify>) {
-        let (mut last_logged, mut last_warning) = (None, None);
+        let mut last_logged = None;
+        let mut last_warning = None;
         loop {
             self.report_expiry(&mut last_warning);
             tokio::select! {
@@ -180,7 +181,8 @@ impl Tls {
     }
 
     fn connect(&self, address: String, name: Option<&str>) -> BoxFuture<'static, io::Result<Stream>> {
-        let (dialled, material) = (self.inner.dial(address.clone()), self.material.load_full());
+        let dialled = self.inner.dial(address.clone());
+        let material = self.material.load_full();
         let name = name.map(str::to_owned);
         Box::pin(async move {
             let stream = dialled.await?;
@@ -213,7 +215,8 @@ impl Net for Tls {
     }
 
     fn listen(&self, address: String) -> BoxFuture<'static, io::Result<Box<dyn Listener>>> {
-        let (bound, material) = (self.inner.listen(address), self.material.clone());
+        let bound = self.inner.listen(address);
+        let material = self.material.clone();
         Box::pin(async move { Ok(Box::new(TlsListener { inner: bound.await?, material }) as Box<dyn Listener>) })
     }
 }
@@ -233,7 +236,8 @@ impl Listener for TlsListener {
     }
 
     fn secure(&self, stream: Stream) -> BoxFuture<'static, io::Result<Stream>> {
-        let (inner_stream, material) = (self.inner.secure(stream), self.material.load_full());
+        let inner_stream = self.inner.secure(stream);
+        let material = self.material.load_full();
         Box::pin(async move {
             let accepted = TlsAcceptor::from(material.server.clone()).accept(inner_stream.await?).await;
             let stream = accepted.map_err(|error| io::Error::new(error.kind(), verify::cause(&error)))?;

@@ -30,7 +30,8 @@ impl Pattern {
             return None;
         }
         let separator = if is_spiffe { '/' } else { '.' };
-        let (mut parts, mut name) = (text.split(separator), None);
+        let mut parts = text.split(separator);
+        let mut name = None;
         for expected in self.0.split(separator) {
             let part = parts.next()?;
             match expected {

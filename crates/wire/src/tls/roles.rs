@@ -97,7 +97,8 @@ impl Policy {
     pub(super) fn caller(&self, names: &Names) -> Result<Caller, String> {
         let grants = self.grants(names);
         let first = grants.first().ok_or_else(|| self.no_match(names))?;
-        let (role, setting) = (first.role, self.setting());
+        let role = first.role;
+        let setting = self.setting();
         if let Some(other) = grants.iter().find(|grant| grant.role != role) {
             let [one, other] = [first, other].map(|grant| format!("{} as {}", grant.by, grant.role.name()));
             return Err(format!(
@@ -140,7 +141,8 @@ impl Policy {
     }
 
     fn no_match(&self, names: &Names) -> String {
-        let (setting, sought) = (self.setting(), if self.is_client { "node identity" } else { "role" });
+        let setting = self.setting();
+        let sought = if self.is_client { "node identity" } else { "role" };
         let advice = match (names.built_in(), &self.trust_domain) {
             (Some(_), Some(domain)) => format!("it is not in trust domain {domain}, and no pattern in {setting} fits"),
             (Some(identity), None) if !self.is_client => {

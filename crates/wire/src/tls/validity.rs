@@ -83,7 +83,8 @@ impl Validity {
                 // Rejecting the path continues the search.
                 Err(webpki::Error::UnknownIssuer)
             };
-            let (algorithms, usage) = (provider.signature_verification_algorithms.all, KeyUsage::client_auth());
+            let algorithms = provider.signature_verification_algorithms.all;
+            let usage = KeyUsage::client_auth();
             let _ = end_entity.verify_for_usage(algorithms, &[anchor], intermediates, now, usage, None, Some(&record));
         }
         let rank = |path: &Self| (path.check(now.as_secs()).is_ok(), path.not_after());
@@ -111,7 +112,8 @@ impl Validity {
             return Some(ExpiryWarning { message: format!("{error}; OpenSSL and Go clients refuse it"), urgency: 0 });
         }
         let period = self.0.iter().filter(|period| period.is_ending(now)).min_by_key(|period| period.not_after)?;
-        let (file, end) = (period.file.display(), timestamp(period.not_after));
+        let file = period.file.display();
+        let end = timestamp(period.not_after);
         let minutes_left = (period.not_after - now) / 60;
         Some(ExpiryWarning {
             message: format!("{file}: {} expires at {end}; renew it before then", period.name),
@@ -163,7 +165,8 @@ mod tests {
     #[test]
     fn warnings_scale_with_the_lifetime_and_are_few() {
         for (lifetime, ahead, count) in [(HOUR, 12 * 60, 5), (365 * DAY, 30 * DAY, 17)] {
-            let (validity, end) = (valid_for(lifetime), DAY + lifetime);
+            let validity = valid_for(lifetime);
+            let end = DAY + lifetime;
             assert_eq!((validity.warning(end - ahead - 1), validity.warning(end + 1)), (None, None));
             let mut warnings: Vec<_> = (end - ahead..=end).step_by(60).map(|now| validity.warning(now)).collect();
             warnings.dedup();

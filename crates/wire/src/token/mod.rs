@@ -385,7 +385,8 @@ impl SubjectSpan {
     /// Decodes the account from the token in which this position was found. For any other token the result is
     /// arbitrary.
     pub fn read(self, token: &str) -> Option<AccountId> {
-        let (at, skipped) = (usize::from(self.at), usize::from(self.skipped));
+        let at = usize::from(self.at);
+        let skipped = usize::from(self.skipped);
         let end = skipped + usize::from(self.len);
         let (quads, _) = token.as_bytes().get(at..at + end.div_ceil(3) * 4)?.as_chunks::<4>();
         let mut bytes = [0; Self::BYTES_MAX];
@@ -415,7 +416,8 @@ impl SubjectSpan {
 /// The 6-bit value of each base64url character; 0 for other bytes.
 const BASE64URL_VALUES: [u8; 256] = {
     let alphabet = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    let (mut bits, mut at) = ([0; 256], 0);
+    let mut bits = [0; 256];
+    let mut at = 0;
     while at < alphabet.len() {
         bits[alphabet[at] as usize] = at as u8;
         at += 1;
@@ -489,7 +491,8 @@ impl<'a> Segments<'a> {
         let (signing_input, signature) = token.rsplit_once('.')?;
         let (header, payload) = signing_input.split_once('.')?;
         let signature = URL_SAFE_NO_PAD.decode(signature).ok()?.try_into().ok()?;
-        let (header, payload) = (URL_SAFE_NO_PAD.decode(header).ok()?, URL_SAFE_NO_PAD.decode(payload).ok()?);
+        let header = URL_SAFE_NO_PAD.decode(header).ok()?;
+        let payload = URL_SAFE_NO_PAD.decode(payload).ok()?;
         Some(Self { signing_input, header, payload, signature })
     }
 }
@@ -555,7 +558,8 @@ pub fn subject(account: &AccountId) -> String {
 
 /// Reverses [`subject`]. Rejects non-canonical encodings.
 pub fn account(subject: &str) -> Option<AccountId> {
-    let (mut bytes, mut rest) = (Vec::new(), subject.as_bytes());
+    let mut bytes = Vec::new();
+    let mut rest = subject.as_bytes();
     while let [first, tail @ ..] = rest {
         if *first == b'%' {
             let (digits, tail) = tail.split_at_checked(2)?;

@@ -58,7 +58,8 @@ fn uri(issuer: &str, shard: u32, list: u64) -> String {
 /// Parses a URL path into a shard id and list number.
 pub fn parse_path(path: &str) -> Option<(u32, u64)> {
     let (shard, list) = path.strip_prefix(PATH)?.split_once('/')?;
-    let (shard, list) = (shard.parse().ok()?, list.parse().ok()?);
+    let shard = shard.parse().ok()?;
+    let list = list.parse().ok()?;
     // Accept only the canonical spelling, so that each list has one path.
     (uri("", shard, list) == path).then_some((shard, list))
 }
@@ -123,7 +124,8 @@ mod tests {
 
     #[test]
     fn ended_session_sets_referenced_bit() {
-        let (mut ended, status_index) = (StatusList::default(), 3 * LIST_SESSIONS + 77);
+        let mut ended = StatusList::default();
+        let status_index = 3 * LIST_SESSIONS + 77;
         ended.insert(status_index);
         let reference = StatusReference::new("https://a.example", 100, status_index).unwrap();
         assert_eq!((reference.idx, reference.uri.as_str()), (77, "https://a.example/statuslists/100/3"));

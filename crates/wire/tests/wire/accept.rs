@@ -22,8 +22,10 @@ impl Accept for Queue {
 
 #[tokio::test(start_paused = true)]
 async fn continues_after_an_error_and_pauses_at_the_limit() {
-    let ((backlog, queue), (report, mut served)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
-    let ((first, opened_first), (_second, opened_second)) = (oneshot::channel(), oneshot::channel());
+    let (backlog, queue) = mpsc::unbounded_channel();
+    let (report, mut served) = mpsc::unbounded_channel();
+    let (first, opened_first) = oneshot::channel();
+    let (_second, opened_second) = oneshot::channel();
     for accepted in [Err(io::Error::other("too many open files")), Ok(opened_first), Ok(opened_second)] {
         backlog.send(accepted).unwrap();
     }

@@ -25,7 +25,8 @@ async fn bytes_arrive_in_order_however_they_are_written() {
     for (first_size, pipe_bytes) in (0..SIZES.len()).flat_map(|first| [(first, 1_000), (first, 1 << 20)]) {
         let (near, mut far) = duplex(pipe_bytes);
         let write = async {
-            let (mut near, mut rest) = (Coalesced::new(near), &sent[..]);
+            let mut near = Coalesced::new(near);
+            let mut rest = &sent[..];
             for (step, size) in SIZES.into_iter().cycle().enumerate().skip(first_size) {
                 let (head, tail) = rest[..size.min(rest.len())].split_at(size.min(rest.len()) / 3);
                 let slices = [IoSlice::new(head), IoSlice::new(tail)];

@@ -108,9 +108,12 @@ fn vectors() -> Vectors {
 fn nonce_and_manage_vectors() -> Vectors {
     let mut vectors = Vectors::new();
     let mut line = |name: &str, bytes: &[u8]| vectors.push((name.to_owned(), hex(bytes)));
-    let (ann, new, victim) = (account(), companion(), SessionId([0x55; 16]));
+    let ann = account();
+    let new = companion();
+    let victim = SessionId([0x55; 16]);
     let nonce = nonce(&TicketKey([0x44; 32]), ShardId(100), 60_000);
-    let (unlink, rotate) = (request_hash::unlink(&ann, &victim), request_hash::rotate(&ann, &SESSION, &new));
+    let unlink = request_hash::unlink(&ann, &victim);
+    let rotate = request_hash::rotate(&ann, &SESSION, &new);
     let renewed = proof_by(&phone(), Some(SESSION), 1, &nonce, request_hash::METHOD_UNLINK, &unlink);
     let seed = SigningKey::from_bytes(&[0x02; 32]);
     let possession = proof_by(&seed, None, 0, &nonce, request_hash::METHOD_ROTATE, &rotate);
@@ -140,7 +143,8 @@ fn proof_by(
     method: &str,
     arguments: &Digest,
 ) -> DeviceProof {
-    let (account, signature) = (Some(account()), Signature([0; 64]));
+    let account = Some(account());
+    let signature = Signature([0; 64]);
     let mut proof = DeviceProof { account, session, request: REQUEST, auth_epoch, nonce: nonce.to_vec(), signature };
     proof.signature = Signature(key.sign(&proof_bytes(&CLUSTER, method, &proof, arguments)).to_bytes());
     proof
@@ -167,7 +171,8 @@ fn chain_vectors() -> Vectors {
     let mut vectors = Vectors::new();
     let mut line = |name: &str, bytes: &[u8]| vectors.push((name.to_owned(), hex(bytes)));
     let phone_key = PublicKey::ed25519(phone().verifying_key().to_bytes());
-    let (primary, linked) = (SESSION, SessionId([0x55; 16]));
+    let primary = SESSION;
+    let linked = SessionId([0x55; 16]);
     let start = set_digest::empty(&account());
     let first = set_digest::next_from_parts(&start, 1, [(primary, 1, phone_key)], []);
     let second = set_digest::next_from_parts(&first, 2, [(linked, 2, companion())], []);
@@ -198,7 +203,8 @@ fn chain_vectors() -> Vectors {
 fn token_vectors() -> Vectors {
     let mut vectors = Vectors::new();
     let mut line = |name: &str, value: &str| vectors.push((name.to_owned(), value.to_owned()));
-    let (signer, phone_key) = (Signer::new(&[0x03; 32]), PublicKey::ed25519(phone().verifying_key().to_bytes()));
+    let signer = Signer::new(&[0x03; 32]);
+    let phone_key = PublicKey::ed25519(phone().verifying_key().to_bytes());
     let claims = Claims {
         audience: Audience::Edge,
         client: "web".into(),
@@ -230,7 +236,8 @@ fn p256_vectors() -> Vectors {
     let mut vectors = Vectors::new();
     let mut line = |name: &str, value: &dyn Display| vectors.push((format!("P-256 {name}"), value.to_string()));
     let [phone, companion] = [0x01, 0x02].map(|seed| SecretKey::new(KeyType::P256, &[seed; 32]));
-    let (phone_key, key) = (phone.public_key(), companion.public_key());
+    let phone_key = phone.public_key();
+    let key = companion.public_key();
     let ticket = TicketId::compose(RegionIndex(1), Slot::of(key.as_bytes()), &key, &REQUEST);
     let number = MatchNumber::of(&key, &ticket);
     let requester = Requester { device: device(), location: "Lyon".into() };
@@ -363,7 +370,8 @@ fn decoding_checks_limits_and_names_field() {
 fn primary_vectors_match_code() {
     use kindred_core::handoff::{Manifest, Timeouts, request_hash as handoff};
 
-    let (ann, other) = (account(), SessionId([0x55; 16]));
+    let ann = account();
+    let other = SessionId([0x55; 16]);
     let key = SecretKey::new(KeyType::P256, &[0x01; 32]).public_key();
     let phone = Device { platform: "android".into(), display_name: "Zoë’s phone".into(), ..device() };
     let references = vec![b"blob/1".to_vec(), b"blob/2".to_vec()];

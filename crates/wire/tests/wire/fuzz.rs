@@ -180,7 +180,8 @@ fn largest_import_of_stubs_decodes() {
 fn codes_numbers_methods_and_ids() {
     fuzz::run_text(9, &["BCDF-GHJK", "0042", ""], ROUNDS, |text| {
         let _ = bounded(text.as_bytes(), || (convert::decode_code(text), convert::decode_match_number(text)));
-        let (id, number) = (text.as_bytes(), i32::try_from(text.len()).unwrap());
+        let id = text.as_bytes();
+        let number = i32::try_from(text.len()).unwrap();
         assert_eq!(convert::decode_method(number + 3, id), Err(convert::Invalid("method")));
         assert_eq!(convert::session_id(id, "session").is_ok(), id.len() == 16);
         assert_eq!(convert::account_id(id, "account").is_ok(), (1..=64).contains(&id.len()));
@@ -208,7 +209,8 @@ fn status_details() {
 
 #[test]
 fn tokens_and_subjects() {
-    let (signer, issuer) = (Signer::new(&[7; 32]), "https://x".to_owned());
+    let signer = Signer::new(&[7; 32]);
+    let issuer = "https://x".to_owned();
     let claims = Claims {
         audience: Audience::Edge,
         client: "\"web\"".into(),
@@ -274,7 +276,8 @@ fn leaf_certificates_of_any_form() {
         params.key_usages = vec![rcgen::KeyUsagePurpose::DigitalSignature];
         params.subject_alt_names.push(rcgen::SanType::DnsName("*.a.example".try_into().unwrap()));
     });
-    let (dir, der) = (support::TlsDir::new(&cert, &authority.pem), pem_body(&cert.pem));
+    let dir = support::TlsDir::new(&cert, &authority.pem);
+    let der = pem_body(&cert.pem);
     let load = || Tls::client(std::sync::Arc::new(kindred_wire::net::Tcp), dir.files(), &[]);
     let subject = load().unwrap().subject();
     fuzz::run(32, vec![der], ROUNDS / 10, |bytes| {

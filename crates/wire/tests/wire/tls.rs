@@ -75,7 +75,8 @@ async fn both_ends_learn_peer_identity() {
 
 #[tokio::test]
 async fn foreign_certificates_are_rejected() {
-    let (ca, other) = (Authority::new("one"), Authority::new("two"));
+    let ca = Authority::new("one");
+    let other = Authority::new("two");
     let (server, _dir) = tls(&ca.issue(&[NODE_A]), &ca.pem).unwrap();
     let both = format!("{}{}", ca.pem, other.pem);
     let server_auth_only = |params: &mut rcgen::CertificateParams| {
@@ -150,19 +151,22 @@ async fn plaintext_and_anonymous_clients_are_rejected() {
 
 #[tokio::test]
 async fn ca_rotation_keeps_existing_connections() {
-    let (old, new) = (Authority::new("old"), Authority::new("new"));
+    let old = Authority::new("old");
+    let new = Authority::new("new");
     let both = format!("{}{}", old.pem, new.pem);
     let (server, server_files) = tls(&old.issue(&[NODE_A]), &old.pem).unwrap();
     let (client, client_files) = tls(&old.issue(&[GATEWAY]), &old.pem).unwrap();
     let mut listener = server.listen("127.0.0.1:0".into()).await.unwrap();
     let address = listener.local_addr().unwrap();
     let (near, far) = tokio::join!(client.dial(address.clone()), accept(listener.as_mut()));
-    let (mut near, mut far) = (near.unwrap(), far.unwrap());
+    let mut near = near.unwrap();
+    let mut far = far.unwrap();
     assert_eq!(server.reload().unwrap(), ReloadOutcome::Unchanged);
 
     // Trust both authorities, switch to the new certificates, then trust only the new authority.
     let old_client = tls(&old.issue(&[OPERATOR]), &both).unwrap();
-    let (newer_server, newer_client) = (new.issue(&[NODE_A]), new.issue(&[GATEWAY]));
+    let newer_server = new.issue(&[NODE_A]);
+    let newer_client = new.issue(&[GATEWAY]);
     for (files, party, cert) in [(&server_files, &server, &newer_server), (&client_files, &client, &newer_client)] {
         let trusted = std::fs::read_to_string(files.files().certificate).unwrap();
         let before = CertAndKey { pem: trusted, key: std::fs::read_to_string(files.files().key).unwrap() };
@@ -194,7 +198,8 @@ async fn ca_rotation_keeps_existing_connections() {
 
 #[tokio::test]
 async fn bad_reload_keeps_previous_files() {
-    let (ca, other) = (Authority::new("one"), Authority::new("two"));
+    let ca = Authority::new("one");
+    let other = Authority::new("two");
     let first = ca.issue(&[NODE_A]);
     let (server, files) = tls(&first, &ca.pem).unwrap();
     let (client, _dir) = tls(&ca.issue(&[GATEWAY]), &ca.pem).unwrap();
@@ -272,8 +277,10 @@ async fn certificate_that_cannot_serve_is_rejected_with_file_and_cause() {
 
 #[test]
 fn expiry_is_that_of_the_longest_lived_path() {
-    let (ca, unrelated) = (Authority::new("one"), Authority::new("two"));
-    let (leaf, soon) = (ca.issue(&[NODE_A]), expires_in(3_600));
+    let ca = Authority::new("one");
+    let unrelated = Authority::new("two");
+    let leaf = ca.issue(&[NODE_A]);
+    let soon = expires_in(3_600);
     let warning = |cert: &CertAndKey, trust: &str| tls(cert, trust).unwrap().0.expiry_warning();
     for (cert, trust, expected) in [
         (ca.issue_with(&[NODE_A], soon), ca.pem.clone(), "cert: the certificate"),
@@ -293,7 +300,8 @@ fn expiry_is_that_of_the_longest_lived_path() {
 fn pem_files_are_accepted_as_editors_save_them() {
     let ca = Authority::new("one");
     let intermediate = ca.intermediate(|_| {});
-    let (leaf, unrelated) = (intermediate.issue(&[NODE_A]), Authority::new("two"));
+    let leaf = intermediate.issue(&[NODE_A]);
+    let unrelated = Authority::new("two");
     let encodings: [fn(&str) -> Vec<u8>; 9] = [
         |pem| format!("\u{feff}{pem}").into(),
         |pem| format!("\u{feff}{}", pem.replace('\n', "\r\n")).into(),

@@ -47,7 +47,8 @@ mod tests {
             check(&Attempt { requested_at, has_objection, recovered_at: waited.map(|time| requested_at + time) })
                 .is_ok()
         };
-        let (full, half) = (Some(ACCOUNT_RECOVERY_WAIT), Some(ACCOUNT_RECOVERY_WAIT / 2));
+        let full = Some(ACCOUNT_RECOVERY_WAIT);
+        let half = Some(ACCOUNT_RECOVERY_WAIT / 2);
         assert!(is_allowed(false, full) && is_allowed(false, None) && is_allowed(true, None));
         assert!(!is_allowed(false, half) && !is_allowed(true, full));
     }

@@ -55,7 +55,9 @@ pub(super) fn lost_phone(seed: u64) -> Result<(), SimError> {
         progress.reach(1);
         try_join_all(accounts.iter().map(Account::run)).await.map(drop)
     };
-    let (mut rng, mut next_at, mut has_jumped) = (clock::rng(seed, FAULT_RNG_STREAM), Duration::ZERO, false);
+    let mut rng = clock::rng(seed, FAULT_RNG_STREAM);
+    let mut next_at = Duration::ZERO;
+    let mut has_jumped = false;
     let faults = |world: &mut World, progress: &Progress| {
         let Some((leader, _)) = world
             .leader(HOME)
@@ -96,10 +98,12 @@ struct Account {
 
 impl Account {
     async fn register(seed: u64, number: usize, plan: Plan, nodes: &ClientConnector) -> Result<Self, SimError> {
-        let (env, client) = (clock::env(seed, CLIENT_RNG_STREAM + 1 + number as u64), client(nodes, number)?);
+        let env = clock::env(seed, CLIENT_RNG_STREAM + 1 + number as u64);
+        let client = client(nodes, number)?;
         let mut owner = Owner::register(&client, env.clone(), &format!("lost-{number}"), REGION_NAMES[1]).await?;
         let new_device = || Device::new(&env.random(), owner.phone.device.cluster());
-        let (device, new_phone) = (new_device(), new_device());
+        let device = new_device();
+        let new_phone = new_device();
         let session = owner.link_device(&device, &client, &client).await?.session;
         Ok(Self { plan, env, client, companion: LinkedDevice { device, session, ..owner.phone }, new_phone })
     }

@@ -149,13 +149,17 @@ impl Row {
 
 fn operation(event: &Event, json: Map<String, Value>) -> Row {
     let text = |field: &str| json.get(field).and_then(Value::as_str).map(str::to_owned);
-    let (what, account) = (text("op").unwrap_or_default(), text("account"));
+    let what = text("op").unwrap_or_default();
+    let account = text("account");
     let about = format::fields(&json, &["op", "account"]);
     let json = Value::Object(json);
     let mut sessions = Vec::new();
     format::sessions(&json, &mut sessions);
     let call = if let Value::Object(json) = json { json } else { Map::new() };
-    let (id, at_us, who, outcome) = (event.id, event.at_us, event.client.clone(), "unknown".to_owned());
+    let id = event.id;
+    let at_us = event.at_us;
+    let who = event.client.clone();
+    let outcome = "unknown".to_owned();
     Row { id, at_us, who, what, about, outcome, account, sessions, call, ..Row::default() }
 }
 
@@ -174,7 +178,8 @@ fn note(event: &Event, json: Map<String, Value>) -> Row {
         (Kind::Fault, Some(fault)) => fault,
         _ => name,
     };
-    let (who, account) = (text("node").unwrap_or_else(|| event.client.clone()), text("account"));
+    let who = text("node").unwrap_or_else(|| event.client.clone());
+    let account = text("account");
     let about = format::fields(&json, &["note", "node", "fault", "account"]);
     Row { id: event.id, at_us: event.at_us, who, what, about, kind, account, call: json, ..Row::default() }
 }
@@ -199,7 +204,8 @@ fn infer_accounts(rows: &mut [Row]) {
 /// Merges the summary's violations with those that the checkers find, which also supply the evidence.
 fn violations(summary: &Summary, events: &[Event]) -> Vec<Violation> {
     // Keep only the first occurrence of a repeated violation.
-    let (mut all, mut unique) = (summary.violations.clone(), BTreeSet::new());
+    let mut all = summary.violations.clone();
+    let mut unique = BTreeSet::new();
     all.sort_by_key(|violation| violation.at_us.unwrap_or(u64::MAX));
     all.retain(|one| unique.insert((one.rule.clone(), one.detail.clone(), one.account.clone())));
     let times: BTreeMap<u64, u64> = events.iter().map(|event| (event.id, event.at_us)).collect();

@@ -40,7 +40,8 @@ pub struct Trial {
 
 impl Trial {
     pub fn new(mutant: Mutant) -> Self {
-        let (kills, rules) = (Vec::new(), Vec::new());
+        let kills = Vec::new();
+        let rules = Vec::new();
         Self { mutant, kills, survived: 0, seeds_median: None, seeds_max: None, rules, seeds_run: 0, broken: 0 }
     }
 

@@ -137,7 +137,9 @@ fn rules(run: &RunResult) -> Vec<String> {
 /// Runs seeds without a mutant. Returns the run count, the commands with violations and the count of incomplete runs.
 async fn run_baseline(plan: &Plan, seeds: BTreeSet<Job>) -> anyhow::Result<(u64, Vec<String>, u64)> {
     let mut progress = Progress::new(seeds.len() as u64, "seeds without a mutant");
-    let (mut alarms, mut broken, runs) = (Vec::new(), 0, seeds.len() as u64);
+    let mut alarms = Vec::new();
+    let mut broken = 0;
+    let runs = seeds.len() as u64;
     let jobs = seeds.into_iter().enumerate();
     let jobs = jobs
         .map(|(index, job)| child::run(&plan.baseline, job, plan.scratch.join(format!("clean-{index}")), plan.limit));

@@ -36,7 +36,9 @@ pub struct Reproducer {
 impl Reproducer {
     pub fn text(&self) -> String {
         let caveat = if self.is_least { "" } else { ", may not be minimal" };
-        let (left, before, runs) = (self.faults.len(), self.faults_before, self.runs);
+        let left = self.faults.len();
+        let before = self.faults_before;
+        let runs = self.runs;
         let mut text = format!("fails with {left} of {before} faults ({runs} runs{caveat}): {}", self.replay);
         for fault in &self.faults {
             let at = fault.at_ms as f64 / 1000.0;
@@ -109,7 +111,8 @@ impl Search<'_> {
         let job =
             |(index, faults): (usize, &Vec<_>)| (self.job_of(faults), self.dir.join(format!("{}-{index}", self.runs)));
         let jobs: Vec<(Job, PathBuf)> = candidates.iter().take(left).enumerate().map(job).collect();
-        let (program, limit) = (self.program, self.budget.limit);
+        let program = self.program;
+        let limit = self.budget.limit;
         let runs = jobs.into_iter().map(|(job, dir)| child::run(program, job, dir, limit));
         let mut runs = futures::stream::iter(runs).buffered(self.budget.jobs.max(1)).enumerate();
         while let Some((index, result)) = runs.next().await {

@@ -168,7 +168,8 @@ pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
         }
     }
     if let Some(dir) = &args.out {
-        let (path, text) = (dir.join(REPORT_FILE), serde_json::to_string_pretty(&report)? + "\n");
+        let path = dir.join(REPORT_FILE);
+        let text = serde_json::to_string_pretty(&report)? + "\n";
         let written = std::fs::create_dir_all(dir).and_then(|()| std::fs::write(&path, text));
         written.with_context(|| format!("cannot write {}", path.display()))?;
     }
@@ -181,7 +182,8 @@ pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
 
 fn gates(args: &Args) -> anyhow::Result<Vec<Gate>> {
     use clap::ValueEnum as _;
-    let (scenario, all) = (args.scenario.as_str(), Gate::value_variants().iter().copied());
+    let scenario = args.scenario.as_str();
+    let all = Gate::value_variants().iter().copied();
     let Some(requested) = &args.gates else {
         return Ok(match Scenario::find(scenario) {
             _ if list::is_rust_scenario(scenario) || scenario == ALL_SCENARIOS => Vec::new(),
@@ -211,7 +213,8 @@ async fn sweep(args: &Args, program: &Path, scratch: &Path) -> anyhow::Result<Re
     let limit = Duration::from_secs(args.seed_limit);
     let network = list::network(&args.scenario, args.network);
     let kinds = list::fault_kinds(network);
-    let (mut totals, mut failures) = (Totals::new(&kinds), Vec::new());
+    let mut totals = Totals::new(&kinds);
+    let mut failures = Vec::new();
     let scenarios = scenarios(args)?;
     let planned = args.seeds.count() * scenarios.len() as u64;
     let mut progress = Progress::new(planned, "seeds");
@@ -333,7 +336,8 @@ pub fn copy_dir(from: &Path, to: &Path) -> anyhow::Result<()> {
 fn status(totals: &Totals, elapsed: Duration) -> String {
     let rate = totals.simulated_ms as f64 / 1000.0 / elapsed.as_secs_f64().max(0.001);
     let broken = if totals.broken > 0 { format!(", {} incomplete", totals.broken) } else { String::new() };
-    let (simulated, faults) = (duration(totals.simulated_ms), thousands(totals.faults_total()));
+    let simulated = duration(totals.simulated_ms);
+    let faults = thousands(totals.faults_total());
     format!("{} failed{broken} · {simulated} simulated, {rate:.0} s/s · {faults} faults", totals.violated)
 }
 
@@ -438,7 +442,8 @@ mod tests {
 
     #[test]
     fn child_usage_error_aborts_the_sweep() {
-        let (scratch, args) = (tempfile::tempdir().unwrap(), fake::parse::<Args>("refused --seeds 1..3"));
+        let scratch = tempfile::tempdir().unwrap();
+        let args = fake::parse::<Args>("refused --seeds 1..3");
         let error = block_on(sweep(&args, &fake::program(), scratch.path())).unwrap_err();
         assert_eq!(error.downcast_ref::<Exit>().map(|exit| exit.code), Some(exit::USAGE));
         assert!(error.to_string().contains("no scenario of that name"), "{error}");

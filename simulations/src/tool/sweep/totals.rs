@@ -126,7 +126,8 @@ impl Totals {
         let unfired = |all: &BTreeMap<String, u64>| -> String {
             all.iter().filter(|(_, times)| **times == 0).map(|(name, _)| &**name).collect::<Vec<_>>().join(", ")
         };
-        let (kinds, points) = (unfired(&self.faults), unfired(&self.points));
+        let kinds = unfired(&self.faults);
+        let points = unfired(&self.points);
         if gates.contains(&Gate::Faults) && !kinds.is_empty() {
             failures.push(format!("faults: these kinds never fired: {kinds}"));
         }

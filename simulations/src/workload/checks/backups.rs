@@ -99,7 +99,9 @@ pub async fn check_after_healing(clients: &Clients, spec: &WorkloadSpec) {
 
 /// Returns whether the node completed a backup, or the cluster version does not have this form.
 async fn check_backup(clients: &Clients, spec: &WorkloadSpec, node: usize, form: Form) -> bool {
-    let (name, began, began_us) = (clients.run_state.node_name(node), clock::now(), clients.run_state.now_us());
+    let name = clients.run_state.node_name(node);
+    let began = clock::now();
+    let began_us = clients.run_state.now_us();
     let may_be_gated = form == Form::PerShard && clients.run_state.rollout() != Rollout::Finalized;
     let taken = timeout(BACKUP_TIMEOUT, take(clients, node, form)).await;
     let backup = match taken.unwrap_or_else(|elapsed| Err(elapsed.into())) {
@@ -135,7 +137,8 @@ async fn take(clients: &Clients, node: usize, form: Form) -> Result<Backup, SimE
         join_all(releases).await;
         return Ok(Backup::PerShard(header.unwrap_or_default(), shards?.into_iter().collect()));
     }
-    let (mut stream, mut messages) = (client.take_backup().await?, Vec::new());
+    let mut stream = client.take_backup().await?;
+    let mut messages = Vec::new();
     while let Some(message) = stream.next().await? {
         messages.push(message);
     }
@@ -149,7 +152,8 @@ async fn read_shard(
 ) -> Result<(ShardId, Vec<BackupChunk>), kindred_client::Error> {
     let mut chunks = Vec::new();
     loop {
-        let (node, page) = (source.node.clone(), chunks.len() as u64);
+        let node = source.node.clone();
+        let page = chunks.len() as u64;
         let reply = client.read_backup(ReadBackupRequest { node, session: source.session, shard, page }).await?;
         chunks.push(BackupChunk { shard, records: reply.records });
         if reply.is_last {
@@ -167,11 +171,13 @@ fn restore(clients: &Clients, spec: &WorkloadSpec, backup: Backup) -> Result<(u6
         let settings = summary.settings.clone();
         RestoreTarget { name: name.into(), region, settings, vault: vault.clone(), min_incarnation: 0 }
     };
-    let (mut restored, mut undivided) = (Vec::new(), None);
+    let mut restored = Vec::new();
+    let mut undivided = None;
     let summary = match backup {
         Backup::Streamed(messages) => {
             let messages = || messages.iter().cloned().map(Ok::<_, Infallible>);
-            let (summary, disk) = (restore::verify_backup(messages())?, SimEngine::new());
+            let summary = restore::verify_backup(messages())?;
+            let disk = SimEngine::new();
             let target = target("restored", RegionIndex(0), &summary);
             let report = restore::restore(&*disk, &summary, &target, messages(), &env, &mut |_| {})?;
             restored.push((disk, report));
@@ -183,12 +189,14 @@ fn restore(clients: &Clients, spec: &WorkloadSpec, backup: Backup) -> Result<(u6
             let nodes = (0..RESTORED_NODES).map(|number| (format!("restored-{number}"), region(number))).collect();
             let placement = Placement::new(&manifest, &nodes);
             for (name, region) in &nodes {
-                let (disk, target) = (SimEngine::new(), target(name, *region, &manifest.summary));
+                let disk = SimEngine::new();
+                let target = target(name, *region, &manifest.summary);
                 let report =
                     restore::restore_shards(&*disk, &manifest, &target, Some(&placement), &parts, &env, &mut |_| {})?;
                 restored.push((disk, report));
             }
-            let (disk, target) = (SimEngine::new(), target("restored", RegionIndex(0), &manifest.summary));
+            let disk = SimEngine::new();
+            let target = target("restored", RegionIndex(0), &manifest.summary);
             let report = restore::restore_shards(&*disk, &manifest, &target, None, &parts, &env, &mut |_| {})?;
             undivided = Some(restored_shards(clients, &[(disk, report)])?);
             manifest.summary
@@ -203,7 +211,8 @@ fn restore(clients: &Clients, spec: &WorkloadSpec, backup: Backup) -> Result<(u6
 /// Checks that nodes which saw only each other's indexes reconciled the accounts as one node with all shards does.
 fn check_same_repairs(divided: &Shards, undivided: &Shards) -> Result<(), SimError> {
     for ((shard, divided), undivided) in divided.iter().zip(undivided.values()) {
-        let (divided, undivided) = (&divided.memory.records, &undivided.memory.records);
+        let divided = &divided.memory.records;
+        let undivided = &undivided.memory.records;
         for key in divided.keys().chain(undivided.keys()) {
             let is_reconciled = matches!(
                 key,
@@ -221,7 +230,8 @@ fn check_same_repairs(divided: &Shards, undivided: &Shards) -> Result<(), SimErr
 fn restored_shards(clients: &Clients, restored: &[(Arc<SimEngine>, RecoveryReport)]) -> Result<Shards, SimError> {
     let disks: Vec<_> = restored.iter().map(|(disk, _)| &**disk as &dyn Engine).collect();
     let map = disaster_recovery::latest_map(&disks, &ShardMap::initial(&clients.regions, 1))?;
-    let (mut shards, mut accounts) = (Shards::new(), 0);
+    let mut shards = Shards::new();
+    let mut accounts = 0;
     for (shard, _) in map.shards() {
         let copies: Vec<_> = restored.iter().filter_map(|(disk, _)| applied::records(&**disk, shard)).collect();
         let [(_, records)] = &copies[..] else {
@@ -254,7 +264,8 @@ struct SavedParts {
 
 impl SavedParts {
     fn save(header: BackupHeader, records: ShardChunks) -> Result<(Manifest, Self), SimError> {
-        let (mut indexes, mut summaries) = (ShardChunks::new(), Vec::new());
+        let mut indexes = ShardChunks::new();
+        let mut summaries = Vec::new();
         for (shard, chunks) in &records {
             let mut verifier = ShardVerifier::new(*shard);
             let index = chunks.iter().map(|chunk| verifier.check_and_index(chunk)).collect::<Result<_, _>>()?;

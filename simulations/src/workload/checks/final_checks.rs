@@ -66,7 +66,9 @@ pub async fn check_links(clients: &Clients) {
             return sim_account.report_liveness_violation(text);
         };
         // Unlink some at once: only for these is the end time known, and with it the revocation latency.
-        let (primary, route, since) = (sim_account.primary(), Route::write(sim_account.home), Instant::now());
+        let primary = sim_account.primary();
+        let route = Route::write(sim_account.home);
+        let since = Instant::now();
         if sim_account.index % 2 == 0
             && let Some(reply) = sim_account.unlink(&actor, &primary, receipt.session, route).await
             && reply.suspension.is_none()
@@ -117,7 +119,8 @@ pub async fn check_ticket_expiry(clients: &Clients) {
         let actor = format!("{} comes back", entry.name);
         for node in 0.. {
             let caller = clients.recording(node, &actor);
-            let (subject, request) = ((&entry.device, &entry.ticket), request_id(&clients.env));
+            let subject = (&entry.device, &entry.ticket);
+            let request = request_id(&clients.env);
             match caller.watch_linked(subject, request, Duration::from_secs(30)).await {
                 Err(error) if error.reason().map(Reason::name) == Some("TICKET_EXPIRED") => {
                     return;
@@ -138,7 +141,8 @@ pub async fn check_ticket_expiry(clients: &Clients) {
 impl SimAccount {
     /// Has an operator replace a primary that was signed out by an unacknowledged change.
     async fn recover_primary(&self) {
-        let (primary, actor) = (self.primary(), self.actor("operator"));
+        let primary = self.primary();
+        let actor = self.actor("operator");
         let result = self.clients.retry(&actor, Route::read(self.home), async |caller| {
             caller.validate((&self.account, primary.session), Level::Linearizable).await
         });
@@ -146,8 +150,9 @@ impl SimAccount {
         if !matches!(reply.verdict, Some(Verdict::SignedOut(_))) {
             return;
         }
-        let (device, request, info) =
-            (self.clients.device(), request_id(&self.clients.env), device_info("phone", &self.name));
+        let device = self.clients.device();
+        let request = request_id(&self.clients.env);
+        let info = device_info("phone", &self.name);
         let result = self.clients.retry(&actor, Route::write(self.home), async |caller| {
             caller.replace_primary_as_operator(&self.account, &device, &info, true, request).await
         });
@@ -158,7 +163,8 @@ impl SimAccount {
 }
 
 async fn check_session(clients: &Clients, worker: usize, first_node: usize, known: &KnownSession, began: Instant) {
-    let (deadline, actor) = (Instant::now() + REQUEST_TIMEOUT, format!("auditor {worker}"));
+    let deadline = Instant::now() + REQUEST_TIMEOUT;
+    let actor = format!("auditor {worker}");
     for node in first_node.. {
         let result =
             clients.recording(node, &actor).validate((&known.account, known.session), Level::Linearizable).await;
@@ -192,7 +198,8 @@ async fn check_session(clients: &Clients, worker: usize, first_node: usize, know
 /// Whether a recovery followed the session's unlink. If that unlink became a suspension, the session stays denied until
 /// the unlink is repeated (docs/how-to/disaster-recovery.md).
 fn is_unlink_void(clients: &Clients, known: &KnownSession) -> bool {
-    let (events, id) = (clients.run_state.recorder.events(), known.session.to_string());
+    let events = clients.run_state.recorder.events();
+    let id = known.session.to_string();
     let is_unlink = |body: &Body| matches!(body, Body::Call(Operation::Unlink { session, .. }) if *session == id);
     let mut since = events.iter().skip_while(|event| !is_unlink(&event.body));
     since.any(|event| matches!(event.body, Body::Note(Note::Recovered { .. })))

@@ -48,7 +48,8 @@ impl LogObserver {
         }
         self.model.sign_outs(succession::PREFIX).into_iter().for_each(|note| run_state.recorder.note("world", note));
         if !self.has_diverged {
-            let (main, side) = (run_state.recorder.events(), run_state.side_recorder.events());
+            let main = run_state.recorder.events();
+            let side = run_state.side_recorder.events();
             let replies = self.model.check_replies([&main, &side], &run_state.take_expectations());
             replies.into_iter().for_each(|it| run_state.report_violation(it));
             run_state.events.check(run_state);
@@ -65,10 +66,12 @@ impl LogObserver {
         let mut replicas = world.replica_states();
         replicas.retain(|replica| !world.is_corrupt(replica.node, replica.shard));
         for replica in &replicas {
-            let (node, shard) = (replica.node, replica.shard);
+            let node = replica.node;
+            let shard = replica.shard;
             let last = replicas.iter().filter(|other| other.shard == shard).map(|other| other.log_index).max();
             if let Some(last) = last.filter(|last| replica.log_index + LAG_MAX < *last) {
-                let (name, index) = (world.setup().name(node), replica.log_index);
+                let name = world.setup().name(node);
+                let index = replica.log_index;
                 let text = format!("{name} is at index {index} of shard {shard}, but another replica is at {last}");
                 run_state.report_violation(Violation::new("not_converged", text));
             }

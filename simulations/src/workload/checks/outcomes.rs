@@ -20,7 +20,8 @@ const HEAD_START: Duration = Duration::from_millis(500);
 /// Links, refuses, denies, cancels and locks a ticket. Companions use `node`. The account must have no typed code.
 pub async fn end_tickets(account: &SimAccount, node: usize) {
     // A watch on a connection that a fault left half open would wait in vain.
-    let (actor, route) = (account.actor("auditor"), Route { is_pinned: true, ..Route::read(node) });
+    let actor = account.actor("auditor");
+    let route = Route { is_pinned: true, ..Route::read(node) };
     account.clients.retry(&actor, route, async |caller| caller.list(&account.account).await).await;
     tokio::join!(
         approve(account, account.clients.device(), node),
@@ -34,7 +35,8 @@ pub async fn end_tickets(account: &SimAccount, node: usize) {
 
 async fn approve(account: &SimAccount, device: Device, node: usize) -> Option<()> {
     let displayed = account.open_as(device, "web", node).await?;
-    let (actor, options) = (Actor::new(format!("{} is approved", displayed.name)), LinkOptions::via(node, node + 1));
+    let actor = Actor::new(format!("{} is approved", displayed.name));
+    let options = LinkOptions::via(node, node + 1);
     let decide = async {
         let signed = account.sign(&actor, displayed.clone(), &options).await?;
         let attempt = async |caller: RecordingClient<'_>| caller.approve_as(&signed.approver, &signed.approval).await;
@@ -45,7 +47,8 @@ async fn approve(account: &SimAccount, device: Device, node: usize) -> Option<()
 
 async fn deny(account: &SimAccount, node: usize) -> Option<()> {
     let displayed = account.open(node).await?;
-    let (actor, request) = (Actor::new(format!("{} is denied", displayed.name)), request_id(&account.clients.env));
+    let actor = Actor::new(format!("{} is denied", displayed.name));
+    let request = request_id(&account.clients.env);
     let decide = async {
         let primary = account.scan(&actor, &displayed, (&account.primary(), node + 1)).await?;
         let attempt = async |caller: RecordingClient<'_>| caller.deny(&primary, &displayed.ticket, request).await;
@@ -81,7 +84,8 @@ async fn watch_during(
     node: usize,
     decide: impl Future,
 ) -> Option<()> {
-    let (clients, actor) = (&account.clients, Actor::new(format!("{name} waits")));
+    let clients = &account.clients;
+    let actor = Actor::new(format!("{name} waits"));
     let watch = clients.retry(&actor, Route { is_pinned: true, ..Route::read(node) }, async |caller| {
         caller.watch_linked((device, ticket), request_id(&clients.env), WATCH_TIMEOUT).await
     });

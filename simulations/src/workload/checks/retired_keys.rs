@@ -29,7 +29,9 @@ pub async fn present_old_tokens(clients: &Clients) {
 
 /// Retires the key of two new tokens, of which the gateway has cached one, and presents them.
 pub async fn retire_key(account: &SimAccount) -> Option<()> {
-    let (clients, actor, primary) = (&account.clients, account.actor("phone renews"), account.primary());
+    let clients = &account.clients;
+    let actor = account.actor("phone renews");
+    let primary = account.primary();
     let cached = (primary.session, account.new_token(&actor, &primary, account.home).await?);
     let unseen = (primary.session, account.new_token(&actor, &primary, account.home).await?);
     await_gateway(account, &cached, true, Instant::now() + REJECTION_TIMEOUT).await;
@@ -55,7 +57,8 @@ async fn await_gateway(account: &SimAccount, (session, token): &(SessionId, Toke
 
 /// Presents a token until the node no longer accepts it.
 async fn await_node(account: &SimAccount, (session, token): &(SessionId, Token), node: usize, deadline: Instant) {
-    let (actor, route) = (account.actor(&format!("gateway {node}")), Route { is_pinned: true, ..Route::read(node) });
+    let actor = account.actor(&format!("gateway {node}"));
+    let route = Route { is_pinned: true, ..Route::read(node) };
     let subject = (&account.account, *session);
     while Instant::now() < deadline {
         let reply = account.clients.retry(&actor, route, async |caller| caller.validate_token(subject, token).await);

@@ -24,7 +24,8 @@ pub async fn check_every_node(clients: &Clients) {
         for sim_account in &sim_accounts {
             for level in [Level::Local, Level::Linearizable] {
                 if clients.run_state.judges(RULE, false) && !is_answered(sim_account, node, level).await {
-                    let (name, seconds) = (clients.run_state.node_name(node), ANSWER_TIMEOUT.as_secs());
+                    let name = clients.run_state.node_name(node);
+                    let seconds = ANSWER_TIMEOUT.as_secs();
                     let text = format!("{name} gives no verdict at level {level:?} within {seconds} s after healing");
                     let account = Some(sim_account.account.to_string());
                     return clients.run_state.report_violation(Violation { account, ..Violation::new(RULE, text) });
@@ -36,9 +37,11 @@ pub async fn check_every_node(clients: &Clients) {
 }
 
 async fn is_answered(sim_account: &SimAccount, node: usize, level: Level) -> bool {
-    let (deadline, actor) = (Instant::now() + ANSWER_TIMEOUT, format!("auditor of node {node}"));
+    let deadline = Instant::now() + ANSWER_TIMEOUT;
+    let actor = format!("auditor of node {node}");
     while Instant::now() < deadline {
-        let (caller, session) = (sim_account.clients.recording(node, &actor), sim_account.primary().session);
+        let caller = sim_account.clients.recording(node, &actor);
+        let session = sim_account.primary().session;
         let verdict = caller.validate((&sim_account.account, session), level).await.ok().and_then(|it| it.verdict);
         if !matches!(verdict, None | Some(Verdict::Undetermined(_))) {
             return true;

@@ -47,7 +47,9 @@ pub async fn run(clients: &Clients, spec: &WorkloadSpec) {
 async fn run_watch(clients: &Clients, index: usize, mut rng: StdRng) {
     let sim_account = clients.registered(index).await;
     // The first watch is outside the account's home region, so that cutting off its node does not stop the writes.
-    let (mut node, mut version, mut is_multiplexed) = (index + 1, 0, index.is_multiple_of(2));
+    let mut node = index + 1;
+    let mut version = 0;
+    let mut is_multiplexed = index.is_multiple_of(2);
     loop {
         let account = raw(sim_account.account.as_bytes());
         let request = WatchAccountRequest { account, from_set_version: version, ..Default::default() };
@@ -94,13 +96,15 @@ async fn start_multiplexed(
 
 /// Records the wait for the next event. Returns `None` once the watch has ended.
 async fn next_event(sim_account: &SimAccount, version: u64, replies: &mut Replies) -> Option<WatchEvent> {
-    let (recorder, actor) = (&sim_account.clients.run_state.recorder, format!("{}{CLIENT_SUFFIX}", sim_account.name));
+    let recorder = &sim_account.clients.run_state.recorder;
+    let actor = format!("{}{CLIENT_SUFFIX}", sim_account.name);
     let pending = recorder.call(&actor, Operation::Watch { account: sim_account.account.to_string(), from: version });
     loop {
         match replies.next().await? {
             Ok(reply) => {
                 let Some(event) = reply.event.and_then(watch_event) else { continue };
-                let (set_version, told) = (Some(event.set_version()), vec![event.clone()]);
+                let set_version = Some(event.set_version());
+                let told = vec![event.clone()];
                 recorder.ok(pending, Answer { set_version, told, ..Answer::default() });
                 return Some(event);
             }

@@ -76,7 +76,8 @@ pub async fn check_await(clients: &Clients, node: usize, session: SessionId, pos
 
 /// Waits with `Await` for all gateways, which a node that cannot be asked must prevent.
 pub async fn check_await_all(clients: &Clients, node: usize, position: ShardPosition) {
-    let (run_state, called_us) = (&clients.run_state, clients.run_state.now_us());
+    let run_state = &clients.run_state;
+    let called_us = clients.run_state.now_us();
     let Ok(reply) = clients.client(node).await_applied(position, 0, AWAIT_MS).await else { return };
     // In other clusters, a node that is down may not be a member yet, or no longer.
     let has_only_founders = run_state.members() == [0, 1, 2] && run_state.disturbances.recoveries() == 0;

@@ -29,7 +29,8 @@ async fn run_watch(clients: &Clients, index: usize, mut rng: StdRng) {
         return;
     }
     let sim_account = clients.registered(index).await;
-    let (actor, mut version) = (format!("{}/watch", sim_account.name), 0);
+    let actor = format!("{}/watch", sim_account.name);
+    let mut version = 0;
     sim_account.set_watched_version(version);
     loop {
         let client = if rng.random_bool(0.5) { &clients.any_node } else { clients.client(rng.random_range(0..64)) };
@@ -48,7 +49,8 @@ async fn run_watch(clients: &Clients, index: usize, mut rng: StdRng) {
 
 /// Checks that the account's watch, if any, reaches the latest set version in time.
 pub async fn check_convergence(sim_account: &SimAccount) {
-    let (clients, actor) = (&sim_account.clients, sim_account.actor("auditor of watches"));
+    let clients = &sim_account.clients;
+    let actor = sim_account.actor("auditor of watches");
     let result =
         clients.retry(&actor, Route::read(sim_account.home), async |caller| caller.list(&sim_account.account).await);
     let Reply::Ok(listing) = result.await else { return };

@@ -105,7 +105,8 @@ async fn roll_out_bad_policy(clients: &Clients, operator: &mut Operator<'_>) -> 
 }
 
 fn bad_plan(rng: &mut StdRng) -> pb::RolloutPlan {
-    let (mut policy, mut platforms) = (pb::LinkingPolicy::default(), vec![PLATFORM.to_owned()]);
+    let mut policy = pb::LinkingPolicy::default();
+    let mut platforms = vec![PLATFORM.to_owned()];
     match rng.random_range(0..6_u32) {
         0 => policy.methods = vec!["code".to_owned()],
         // The cohort's apps cannot show a number.
@@ -137,7 +138,8 @@ async fn link_repeatedly(clients: &Clients, index: usize, mut rng: StdRng) {
         // Links whose replies were lost may fill an account, so each is used only for a while.
         while account.companions_created() < 30 {
             sleep(Duration::from_millis(rng.random_range(200..800))).await;
-            let (nodes, app) = (clients.node_count(), if rng.random_bool(NEW_APP_RATIO) { NEW_APP } else { OLD_APP });
+            let nodes = clients.node_count();
+            let app = if rng.random_bool(NEW_APP_RATIO) { NEW_APP } else { OLD_APP };
             let options = LinkOptions::via(rng.random_range(0..nodes), rng.random_range(0..nodes));
             link(clients, &account, app, &options).await;
             let companions = account.companions();

@@ -99,7 +99,8 @@ async fn spend_address(
     rng: &mut StdRng,
 ) -> DrillResult {
     let relays = clients.connect_from(Ipv4Addr::new(198, 18, round as u8, 1)).map_err(|error| error.to_string())?;
-    let (client, cluster) = (&relays[clients.run_state.select(node)], clients.device().cluster());
+    let client = &relays[clients.run_state.select(node)];
+    let cluster = clients.device().cluster();
     let requester = Requester { device: device_info("web", "spender"), location: "somewhere".into() };
     let open = async |caller: RecordingClient<'_>, request: RequestId| {
         let device = Device::new(&sha256(&[&request.0]).0, cluster);
@@ -114,7 +115,8 @@ async fn spend_scans(clients: &Clients, per_minute: u32, (node, round): (usize, 
     let home = if is_cut { node } else { rng.random_range(0..clients.regions.len()) } % clients.regions.len();
     let Some(account) = TestAccount::register(&driver, &format!("spender{round}"), home).await else { return Ok(()) };
     let Some(displayed) = account.open(node + 1).await else { return Ok(()) };
-    let (primary, ticket) = (account.primary(), (&displayed.ticket, &displayed.qr.reference[..]));
+    let primary = account.primary();
+    let ticket = (&displayed.ticket, &displayed.qr.reference[..]);
     let scan = async |caller: RecordingClient<'_>, request| caller.scan(&primary, ticket, request).await.map(drop);
     // A scan is charged once the account's shard has answered, so a refund needs a failure of the ticket's shard.
     let cut_off_ticket = async {
@@ -136,17 +138,23 @@ impl Budget<'_> {
         call: impl AsyncFn(RecordingClient<'_>, RequestId) -> Result<(), Error>,
         rng: &mut StdRng,
     ) -> DrillResult {
-        let (&Self { clients, scope, per_minute, node }, run_state) = (self, &self.clients.run_state);
+        let &Self { clients, scope, per_minute, node } = self;
+        let run_state = &self.clients.run_state;
         if !(1..=LIMIT_MAX).contains(&per_minute) {
             return Ok(());
         }
-        let (actor, began, resets) =
-            (format!("{STORM_CLIENT_PREFIX}spender"), Instant::now(), run_state.disturbances.budget_resets());
+        let actor = format!("{STORM_CLIENT_PREFIX}spender");
+        let began = Instant::now();
+        let resets = run_state.disturbances.budget_resets();
         let caller = clients.recording(node, &actor);
-        let (mut paid, mut unknown, mut refunded, mut last_paid) = (0, 0, 0, None);
+        let mut paid = 0;
+        let mut unknown = 0;
+        let mut refunded = 0;
+        let mut last_paid = None;
         let mut balance = Balance { per_minute: per_minute.into(), left: per_minute.into(), at: began };
         while unknown + refunded < FAILURES_MAX {
-            let (left_at_call, duplication) = (balance.now(), run_state.disturbances.duplication());
+            let left_at_call = balance.now();
+            let duplication = run_state.disturbances.duplication();
             let repeated = last_paid.take().filter(|_| rng.random_bool(REPEAT_RATIO));
             let request = repeated.unwrap_or_else(|| request_id(&clients.env));
             let result = call(caller, request).await;

@@ -26,7 +26,8 @@ const OUTAGE_MS: u64 = 7_000;
 const CUT_MS: u64 = MOVE_TIMEOUT_MS + 8_000;
 
 pub(super) async fn run(clients: &Clients, spec: &WorkloadSpec) {
-    let (mut rng, members) = (spec.rng(RNG_STREAM), clients.run_state.members());
+    let mut rng = spec.rng(RNG_STREAM);
+    let members = clients.run_state.members();
     let Some(&node) = members.choose(&mut rng) else { return };
     match rng.random_range(0..3) {
         0 => restore_older_copy(clients, node, &mut rng).await,
@@ -57,14 +58,17 @@ async fn restore_older_copy(clients: &Clients, node: usize, rng: &mut StdRng) {
 
 /// Migrates an account to a region that its own cannot reach, although both have a quorum.
 async fn cut_off_migration(clients: &Clients, node: usize) -> Option<()> {
-    let (regions, run_state) = (&clients.regions, &clients.run_state);
-    let (from, to) = (node % regions.len(), (node + 1) % regions.len());
+    let regions = &clients.regions;
+    let run_state = &clients.run_state;
+    let from = node % regions.len();
+    let to = (node + 1) % regions.len();
     let account = TestAccount::register(&clients.driver, "stranded", from).await?;
     let nodes_in = |region| run_state.members().into_iter().filter(move |node| node % regions.len() == region);
     for (a, b) in nodes_in(from).flat_map(|a| nodes_in(to).map(move |b| (a, b))).filter(|_| from != to) {
         run_state.send_command(WorldCommand::Inject(Injection::PartialPartition { a, b, for_ms: CUT_MS })).await;
     }
-    let (operator, request) = (account.actor("operator"), request_id(&clients.env));
+    let operator = account.actor("operator");
+    let request = request_id(&clients.env);
     let call = clients.retry(&operator, Route::write(from), async |caller| {
         caller.move_home(&account.account, &regions[to], request).await
     });

@@ -62,7 +62,8 @@ struct Writes {
 }
 
 pub(super) async fn run(clients: &Clients, spec: &WorkloadSpec) -> DrillResult {
-    let (mut rng, members) = (spec.rng(RNG_STREAM), clients.run_state.members());
+    let mut rng = spec.rng(RNG_STREAM);
+    let members = clients.run_state.members();
     let [survivor, node] = members.sample(&mut rng, 2).copied().collect::<Vec<_>>()[..] else { return Ok(()) };
     let driver = clients.with_recorder(Arc::new(Recorder::in_memory(|| 0)));
     let prepare = async |index: usize| {
@@ -95,7 +96,8 @@ pub(super) async fn run(clients: &Clients, spec: &WorkloadSpec) -> DrillResult {
 
 /// Merges two shards of the first region, or splits one. The cluster may refuse.
 async fn reshard(driver: &Driver, node: usize, prefers_merge: bool) -> Option<()> {
-    let (actor, route) = (Actor::new("operator"), Route::read(node));
+    let actor = Actor::new("operator");
+    let route = Route::read(node);
     let topology = async || driver.retry(&actor, route, async |caller| caller.client.topology().await).await.ok();
     let before = topology().await?;
     let mut shards = before.shards.iter().filter(|it| it.region == driver.regions[0] && it.slots > 0);
@@ -112,14 +114,20 @@ async fn reshard(driver: &Driver, node: usize, prefers_merge: bool) -> Option<()
 impl Victim<'_> {
     /// Returns `None` if a write has no reply, which leaves open what the cluster must repair.
     async fn write(&self, [old_key, unlinked]: &[Companion; 2], moves: bool) -> Option<Writes> {
-        let (actor, route, env) = (self.account.actor("phone"), Route::write(self.node), &self.driver.env);
+        let actor = self.account.actor("phone");
+        let route = Route::write(self.node);
+        let env = &self.driver.env;
         if moves {
-            let (id, request) = (&self.account.account, request_id(env));
+            let id = &self.account.account;
+            let request = request_id(env);
             let to = &self.driver.regions[(self.account.home + 1) % self.driver.regions.len()];
             self.driver.retry(&actor, route, async |caller| caller.move_home(id, to, request).await).await.ok();
         }
-        let ((linked, log_index), (linked_and_unlinked, _)) = (self.link().await?, self.link().await?);
-        let (signer, key, request) = (self.account.with_epoch(&old_key.device), self.driver.device(), request_id(env));
+        let (linked, log_index) = self.link().await?;
+        let (linked_and_unlinked, _) = self.link().await?;
+        let signer = self.account.with_epoch(&old_key.device);
+        let key = self.driver.device();
+        let request = request_id(env);
         let rotated = self.driver.retry(&actor, route, async |caller| caller.rotate_key(&signer, &key, request).await);
         let new_key = self.with_token(rotated.await.ok()?.0).await?;
         for ended in [&linked_and_unlinked, unlinked] {
@@ -128,8 +136,9 @@ impl Victim<'_> {
             let is_revoked = async || matches!(edge.gateway.check(&ended.token), EdgeVerdict::SignedOut(_));
             eventually(is_revoked).await.then_some(())?;
         }
-        let (old_key, unlinked, is_first_disaster) =
-            (old_key.clone(), unlinked.clone(), incarnation::of(log_index) == 0);
+        let old_key = old_key.clone();
+        let unlinked = unlinked.clone();
+        let is_first_disaster = incarnation::of(log_index) == 0;
         Some(Writes { old_key, new_key, unlinked, linked, linked_and_unlinked, has_moved: moves, is_first_disaster })
     }
 
@@ -176,7 +185,8 @@ impl Victim<'_> {
     }
 
     async fn renew(&self, Companion { device, token }: &Companion) -> Reply<String> {
-        let (actor, request) = (self.account.actor("web"), request_id(&self.driver.env));
+        let actor = self.account.actor("web");
+        let request = request_id(&self.driver.env);
         let renewal = self.driver.retry(&actor, Route::read(self.node), async |caller| {
             let reply = caller.client.renew_token_with_previous(device, Audience::Edge, token, || 0, request).await?;
             Ok(reply.token.unwrap_or_default().jwt)
@@ -186,7 +196,8 @@ impl Victim<'_> {
 
     async fn is_signed_out(&self, Companion { device, .. }: &Companion) -> bool {
         let validation = (&device.account, device.session);
-        let (actor, route) = (self.account.actor("auditor"), Route::read(self.node));
+        let actor = self.account.actor("auditor");
+        let route = Route::read(self.node);
         let reply =
             self.driver.retry(&actor, route, async |caller| caller.validate(validation, Level::Linearizable).await);
         matches!(reply.await.ok().and_then(|reply| reply.verdict), Some(Verdict::SignedOut(_)))

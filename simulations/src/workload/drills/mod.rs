@@ -97,7 +97,8 @@ async fn play(clients: &Arc<Clients>, spec: &WorkloadSpec, drill: Drill) {
         biased;
         result = play => result.unwrap_or_else(|problem| fail(clients, problem)),
         () = overdue => {
-            let (goal, seconds) = (clients.run_state.drill_goal(), limit.as_secs());
+            let goal = clients.run_state.drill_goal();
+            let seconds = limit.as_secs();
             fail(clients, format!("{seconds} s after healing, the drill still waits for {goal}"));
         }
     }

@@ -114,7 +114,8 @@ impl<'a> Operator<'a> {
     }
 
     async fn handle_incident(&mut self) -> DrillResult {
-        let (clients, home) = (self.clients, self.rng.random_range(0..self.clients.regions.len()));
+        let clients = self.clients;
+        let home = self.rng.random_range(0..self.clients.regions.len());
         let account = TestAccount::register(&clients.driver, "in-incident", home).await;
         if let Some(account) = &account {
             account.link(&account.actor("phone"), &LinkOptions::via(home, home)).await;
@@ -125,7 +126,8 @@ impl<'a> Operator<'a> {
         };
         let region = if self.rng.random_bool(0.5) { clients.regions[home].as_str() } else { "" };
         let rates = if self.rng.random_bool(0.5) { 2..CROWDED_RATE_MAX } else { CROWDED_RATE_MAX..40 };
-        let (rate, request) = (self.rng.random_range(rates), request_id(&clients.env));
+        let rate = self.rng.random_range(rates);
+        let request = request_id(&clients.env);
         let open = async |caller: RecordingClient<'_>| caller.open_incident(region, rate, request).await;
         let id = self.call("an incident to open", open).await.map_err(refused)?;
         self.pause(1_000..2_000).await;
@@ -148,7 +150,9 @@ impl<'a> Operator<'a> {
     /// Unlinks a companion through a node that has just refused to unlink all of them.
     async fn unlink_in_incident(&self, account: &TestAccount) {
         let Some(companion) = account.companions().pop() else { return };
-        let (actor, primary, request) = (account.actor("phone"), account.primary(), request_id(&self.clients.env));
+        let actor = account.actor("phone");
+        let primary = account.primary();
+        let request = request_id(&self.clients.env);
         let route = Route { is_pinned: true, gives_up: true, ..Route::write(account.home) };
         let others = self.clients.retry(&actor, route, async |caller| caller.unlink_others(&primary, request).await);
         if matches!(others.await, Reply::Refused(error) if error.reason() == Some(Reason::IncidentFrozen))
@@ -160,7 +164,8 @@ impl<'a> Operator<'a> {
 
     /// Tries to close an incident while a node runs the first release, which could not read that from its log.
     pub(super) async fn try_before_upgrade(&mut self) {
-        let (route, request) = (Route::write(self.node()), request_id(&self.clients.env));
+        let route = Route::write(self.node());
+        let request = request_id(&self.clients.env);
         let reply = self.clients.retry(&self.actor, route, async |caller| caller.close_incident(1, request).await);
         check_gated(&self.clients.run_state, "CloseIncident", Rollout::Mixed, &reply.await);
     }

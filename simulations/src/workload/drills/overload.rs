@@ -77,7 +77,8 @@ pub(super) async fn run(clients: &Clients, spec: &WorkloadSpec) -> DrillResult {
     let mut rng = spec.rng(RNG_STREAM);
     sleep(Duration::from_millis(rng.random_range(1_000..spec.fault_phase_ms.max(4_000) / 2))).await;
     let members = clients.run_state.members();
-    let (node, actor) = (members[rng.random_range(0..members.len())], format!("{STORM_CLIENT_PREFIX}crowd"));
+    let node = members[rng.random_range(0..members.len())];
+    let actor = format!("{STORM_CLIENT_PREFIX}crowd");
     let client = patient_client(clients, node)?;
     let Some(overload) = Overload::prepare(clients, &client, node, &actor, "crowded").await else { return Ok(()) };
     for node in members {
@@ -113,7 +114,8 @@ pub(super) async fn run(clients: &Clients, spec: &WorkloadSpec) -> DrillResult {
 /// Asks a node for more tickets than an open incident allows. The history's checkers require that the throttle
 /// refuses no other call. Returns whether it refused a ticket.
 pub(super) async fn exceed_incident_rate(clients: &Clients, node: usize, per_second: u32) -> DrillResult<bool> {
-    let (client, actor) = (patient_client(clients, node)?, format!("{STORM_CLIENT_PREFIX}throttled"));
+    let client = patient_client(clients, node)?;
+    let actor = format!("{STORM_CLIENT_PREFIX}throttled");
     let Some(overload) = Overload::prepare(clients, &client, node, &actor, "throttled").await else { return Ok(false) };
     let calls = |class| if class == Class::NewPairing { 4 * per_second + 20 } else { 3 * per_second };
     let classes = [Class::Renew, Class::InProgress, Class::NewPairing];
@@ -137,9 +139,11 @@ impl<'a> Overload<'a> {
     ) -> Option<Self> {
         let account = TestAccount::register(&clients.driver, account, node % clients.regions.len()).await?;
         account.link(&account.actor("phone"), &LinkOptions::via(node, node)).await?;
-        let (primary, companion) = (account.primary(), account.companions().pop()?);
+        let primary = account.primary();
+        let companion = account.companions().pop()?;
         let caller = RecordingClient { client, ..clients.recording(node, actor) };
-        let (device, name) = (clients.device(), actor.to_owned());
+        let device = clients.device();
+        let name = actor.to_owned();
         let reply = caller.open(&device, &requester(), request_id(&clients.env)).await.ok()?;
         let displayed = DisplayedTicket::of(name, device, reply)?;
         Some(Self { clients, caller, primary, companion, displayed })

@@ -131,11 +131,13 @@ async fn probe(clients: &Clients, caller: RecordingClient<'_>) -> Option<Throttl
 impl Storm<'_> {
     /// Opens tickets and abandons them. One client in four keeps its device key. Returns only an error.
     async fn flood(&self, number: u8, mut rng: StdRng) -> DrillResult {
-        let (clients, actor) = (self.clients, format!("{STORM_CLIENT_PREFIX}{number}"));
+        let clients = self.clients;
+        let actor = format!("{STORM_CLIENT_PREFIX}{number}");
         let nodes = connect(clients, number % self.prefixes, number)?;
         let device = DeviceInfo { app_version: "6.6.6".to_owned(), ..device_info("web", &actor) };
         let requester = Requester { device, location: "somewhere".into() };
-        let (mut device, mut request) = (clients.device(), request_id(&clients.env));
+        let mut device = clients.device();
+        let mut request = request_id(&clients.env);
         let mut node = rng.random_range(0..nodes.len());
         loop {
             let caller = RecordingClient { client: &nodes[node], ..clients.recording(node, &actor) };
@@ -159,7 +161,8 @@ impl Storm<'_> {
 
     /// Fails if the node has issued more tickets than the gateway's budget or the bound on open tickets allows.
     fn count_ticket(&self, node: usize, called: Instant) -> DrillResult {
-        let (mut issued, run_state) = (self.issued.borrow_mut(), &self.clients.run_state);
+        let mut issued = self.issued.borrow_mut();
+        let run_state = &self.clients.run_state;
         // Half of a ticket's life allows for a fast clock.
         let may_have_expired = issued.since.elapsed() > Duration::from_millis(QR_TICKET_TTL_MS / 2);
         if may_have_expired || issued.resets != run_state.disturbances.budget_resets() {
@@ -168,7 +171,8 @@ impl Storm<'_> {
         if !run_state.judges(UNDERCHARGED, called < issued.since) {
             return Ok(());
         }
-        let (elapsed, count) = (issued.since.elapsed(), issued.by_node.entry(node).or_default());
+        let elapsed = issued.since.elapsed();
+        let count = issued.by_node.entry(node).or_default();
         *count += 1;
         let Config { gateway_per_minute, open_tickets_max, .. } = *self.limits;
         let budget = f64::from(gateway_per_minute) * (1.001 + elapsed.as_secs_f64() / 60.0);

@@ -34,7 +34,8 @@ const ATTACH_DELAY: Duration = Duration::from_millis(500);
 
 pub(super) async fn run(clients: &Arc<Clients>, spec: &WorkloadSpec) -> DrillResult {
     let mut rng = spec.rng(RNG_STREAM);
-    let (home, node) = (rng.random_range(0..clients.regions.len()), rng.random_range(0..clients.node_count()));
+    let home = rng.random_range(0..clients.regions.len());
+    let node = rng.random_range(0..clients.node_count());
     let attempts = spec.admission.account_per_minute.min(100) * ATTEMPTS_PER_LIMIT;
     let attacked = async {
         let Some(victim) = SimAccount::register(clients, "victim", home, usize::MAX).await else { return Ok(()) };
@@ -49,7 +50,8 @@ pub(super) async fn run(clients: &Arc<Clients>, spec: &WorkloadSpec) -> DrillRes
 /// A stranger who knows the account and its primary's session id forges scans and requests typed codes. The owner then
 /// links through the same node.
 async fn attack(victim: &SimAccount, node: usize, attempts: u32) -> DrillResult {
-    let (clients, actor) = (&victim.clients, format!("{STORM_CLIENT_PREFIX}stranger"));
+    let clients = &victim.clients;
+    let actor = format!("{STORM_CLIENT_PREFIX}stranger");
     let Some(displayed) = victim.open(node).await else { return Ok(()) };
     let nodes = retry_storm::connect(clients, STRANGER_PREFIX, 1)?;
     let caller = RecordingClient { client: &nodes[node], ..clients.recording(node, &actor) };
@@ -83,14 +85,16 @@ pub(super) async fn check_owner_code(clients: &Arc<Clients>) -> DrillResult {
     let requester = Requester { device: device_info("desktop", "stranger"), location: "elsewhere".into() };
     for node in clients.run_state.members() {
         sleep(ATTACH_DELAY).await;
-        let (actor, device) = (format!("stranger {node}"), clients.device());
+        let actor = format!("stranger {node}");
+        let device = clients.device();
         _ = clients
             .recording(node, &actor)
             .open_code(&device, &owner.account, &requester, request_id(&clients.env))
             .await;
     }
     sleep(ATTACH_DELAY).await;
-    let (actor, options) = (owner.actor("phone"), LinkOptions::via(1, 2));
+    let actor = owner.actor("phone");
+    let options = LinkOptions::via(1, 2);
     let typed = owner.type_code(&actor, (&displayed.code, false), options.primary_at).await;
     let (signer, key) = typed.ok_or("a stranger's requests for codes voided the owner's")?;
     let signed = owner.sign_with_number(displayed, signer, key, &options);
@@ -101,7 +105,8 @@ pub(super) async fn check_owner_code(clients: &Arc<Clients>) -> DrillResult {
 
 /// Scans until the account's budget on `node` is spent, and then uses a companion's session through that node.
 async fn spend_budget(account: &SimAccount, node: usize, attempts: u32) -> Option<()> {
-    let (clients, actor) = (&account.clients, account.actor("phone"));
+    let clients = &account.clients;
+    let actor = account.actor("phone");
     account.link(&actor, &LinkOptions::via(node, node)).await?;
     let companion = account.companions().pop()?;
     for _ in 0..attempts {
@@ -124,8 +129,10 @@ async fn spend_budget(account: &SimAccount, node: usize, attempts: u32) -> Optio
 }
 
 async fn is_over_budget(account: &SimAccount, displayed: &DisplayedTicket, node: usize) -> bool {
-    let (actor, request) = (format!("{} is scanned", displayed.name), request_id(&account.clients.env));
-    let (caller, primary) = (account.clients.recording(node, &actor), account.primary());
+    let actor = format!("{} is scanned", displayed.name);
+    let request = request_id(&account.clients.env);
+    let caller = account.clients.recording(node, &actor);
+    let primary = account.primary();
     let result = caller.scan(&primary, (&displayed.ticket, &displayed.qr.reference), request).await;
     result.err().as_ref().and_then(throttle).is_some_and(|throttle| throttle.scope.as_deref() == Some("account"))
 }

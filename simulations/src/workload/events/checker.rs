@@ -86,7 +86,8 @@ fn broken_sequence(ledger: &Ledger, judges: Judge<'_>) -> Option<String> {
     let mut all: Vec<_> = events(ledger).map(|(_, event)| event).collect();
     all.sort_by_key(|event| (&event.account, event.sequence));
     for of_account in all.chunk_by(|one, other| one.account == other.account) {
-        let (mut sequence, mut set_version) = (0, 0);
+        let mut sequence = 0;
+        let mut set_version = 0;
         for event in of_account {
             let is_next = event.sequence == sequence + 1
                 || (event.sequence > sequence && event.sequence % INCARNATION_NUMBERS == 1);
@@ -101,7 +102,8 @@ fn broken_sequence(ledger: &Ledger, judges: Judge<'_>) -> Option<String> {
 
 /// Every delivery of an event is the same, at both consumers, and no other event has its id.
 fn unstable_id(stream: &Inbox, webhook: &Inbox) -> Option<String> {
-    let (mut by_id, mut by_key) = (BTreeMap::new(), BTreeMap::new());
+    let mut by_id = BTreeMap::new();
+    let mut by_key = BTreeMap::new();
     let all = [stream, webhook].map(|inbox| inbox.events.values().map(|(_, event)| event).chain(&inbox.repeats));
     all.into_iter().flatten().find_map(|event| {
         let same_id = *by_id.entry(&event.id).or_insert(event);
@@ -124,7 +126,8 @@ fn uncommitted(ledger: &Ledger, inbox: &Inbox, judges: Judge<'_>) -> Option<Stri
 /// An account's events in one shard first arrive in order. A former sender may still have one that the next sender has
 /// passed with a gap.
 fn out_of_order(ledger: &Ledger, inbox: &Inbox, judges: Judge<'_>) -> Option<String> {
-    let (mut latest, last_gap_us) = (BTreeMap::new(), inbox.gaps.last().map(|gap| gap.received_us));
+    let mut latest = BTreeMap::new();
+    let last_gap_us = inbox.gaps.last().map(|gap| gap.received_us);
     events(ledger).find_map(|(batch, event)| {
         let arrival = arrival(inbox, batch, event)?;
         let is_passed = batch.expired_us.is_some() && batch.expired_us <= last_gap_us;
@@ -183,7 +186,8 @@ mod tests {
     }
 
     fn committed(sequence: u64) -> AccountEvent {
-        let (account, kind) = (AccountId::new(b"ann").unwrap(), EventKind::AccountDeleted(Actor::Operator("a".into())));
+        let account = AccountId::new(b"ann").unwrap();
+        let kind = EventKind::AccountDeleted(Actor::Operator("a".into()));
         AccountEvent { account, sequence, set_version: sequence, kind }
     }
 
@@ -194,11 +198,14 @@ mod tests {
     /// Each batch has one event, and its sequence number as number and time. Both consumers get `received`.
     #[track_caller]
     fn assert_finds(batches: &[(u64, Fate)], received: &[Event], expected: &[&str]) {
-        let (mut ledger, mut inbox) = (Ledger::default(), Inbox::default());
+        let mut ledger = Ledger::default();
+        let mut inbox = Inbox::default();
         for &(number, fate) in batches {
-            let (position, previous) = (EventPosition { number, wall_ms: number }, EventPosition::default());
+            let position = EventPosition { number, wall_ms: number };
+            let previous = EventPosition::default();
             let stored = EventBatch { position, previous, events: vec![committed(number)] };
-            let (expired_us, is_lost) = ((fate == Fate::Expired).then_some(0), fate == Fate::Lost);
+            let expired_us = (fate == Fate::Expired).then_some(0);
+            let is_lost = fate == Fate::Lost;
             ledger.batches.push(Batch { shard: ShardId(100), stored, committed_us: 0, expired_us, is_lost });
         }
         received.iter().for_each(|event| inbox.receive(event.clone(), 1));
@@ -228,7 +235,8 @@ mod tests {
         assert_finds(&[(1, Fate::Kept)], &[expired(1)], &[GAP, MISSING]);
 
         let next = INCARNATION_NUMBERS + 1;
-        let (rollback, notice) = ([(1, Fate::Lost), (next, Fate::Kept)], gap(GapReason::RolledBack, &[], next));
+        let rollback = [(1, Fate::Lost), (next, Fate::Kept)];
+        let notice = gap(GapReason::RolledBack, &[], next);
         assert_finds(&rollback, &[told(1), notice.clone(), told(next)], &[]);
         assert_finds(&rollback, &[told(next)], &[]);
         assert_finds(&rollback, &[told(1), told(next)], &[GAP]);

@@ -34,7 +34,9 @@ pub struct SimEndpoint {
 
 impl SimEndpoint {
     pub fn new(run_state: Arc<RunState>, spec: &WorkloadSpec) -> Self {
-        let (mut rng, mut outages, mut end_ms) = (spec.rng(RNG_STREAM), Vec::new(), 0);
+        let mut rng = spec.rng(RNG_STREAM);
+        let mut outages = Vec::new();
+        let mut end_ms = 0;
         while end_ms < spec.fault_phase_ms {
             let start_ms = end_ms + rng.random_range(5_000..30_000);
             end_ms = start_ms + rng.random_range(500..12_000);
@@ -56,7 +58,8 @@ impl WebhookEndpoint for SimEndpoint {
                 (rng.random_range(1..40), rng.random::<f64>())
             };
             sleep(Duration::from_millis(latency_ms)).await;
-            let (now_us, has_faults) = (self.run_state.now_us(), self.run_state.phase() == Phase::Faults);
+            let now_us = self.run_state.now_us();
+            let has_faults = self.run_state.phase() == Phase::Faults;
             if has_faults && self.outages.iter().any(|outage| outage.contains(&(now_us / 1_000))) {
                 return Err("connection refused".into());
             }
@@ -73,7 +76,8 @@ impl WebhookEndpoint for SimEndpoint {
 /// A new endpoint starts at a time on some node's clock. A replay from the beginning makes it due every event. It is
 /// repeated only if a disaster recovery has undone it, because it would hide a lost event. Never returns.
 pub(super) async fn operate(clients: &Clients) {
-    let (run_state, mut replayed_version) = (&clients.run_state, u64::MAX);
+    let run_state = &clients.run_state;
+    let mut replayed_version = u64::MAX;
     let stored_version = || run_state.events.ledger.lock().webhook_version;
     for node in 0_usize.. {
         if stored_version() < replayed_version {

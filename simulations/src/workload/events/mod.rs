@@ -44,7 +44,9 @@ pub struct Events {
 impl Events {
     /// Checks everything except that no event is missing, which [`await_delivery`] does.
     pub fn check(&self, run_state: &RunState) {
-        let (ledger, stream, webhook) = (self.ledger.lock(), self.stream.lock(), self.webhook.lock());
+        let ledger = self.ledger.lock();
+        let stream = self.stream.lock();
+        let webhook = self.webhook.lock();
         let found = checker::check(&ledger, &stream, &webhook, &|rule, is_excused| run_state.judges(rule, is_excused));
         found.into_iter().for_each(|(rule, text)| run_state.report_violation(Violation::new(rule, text)));
     }
@@ -64,7 +66,8 @@ pub async fn await_delivery(run_state: &RunState, spec: &WorkloadSpec) {
         return;
     }
     let Events { ledger, stream, webhook } = &run_state.events;
-    let (count, deadline) = (ledger.lock().batches.len(), Instant::now() + DELIVERY_TIMEOUT);
+    let count = ledger.lock().batches.len();
+    let deadline = Instant::now() + DELIVERY_TIMEOUT;
     for (name, inbox) in [("stream", stream), ("webhook endpoint", webhook)] {
         let missing = || checker::first_missing(&ledger.lock(), count, &inbox.lock());
         while missing().is_some() && Instant::now() < deadline {

@@ -18,7 +18,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Never returns.
 pub(super) async fn run(clients: &Clients, spec: &WorkloadSpec) {
-    let (run_state, mut rng) = (&clients.run_state, spec.rng(RNG_STREAM));
+    let run_state = &clients.run_state;
+    let mut rng = spec.rng(RNG_STREAM);
     let mut request = WatchEventsRequest { since_wall_ms: Some(0), ..WatchEventsRequest::default() };
     loop {
         let mut watch = clients.client(rng.random_range(0..spec.nodes.len())).watch_events(request.clone());

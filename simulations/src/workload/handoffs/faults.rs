@@ -50,9 +50,11 @@ async fn inject(clients: &Clients, index: usize, planned: ClientFault, mut rng: 
     // A side that leaves at once never sends its first heartbeat.
     transfer.absence = absent.map(|side| Absence { side, after_calls: rng.random_range(0..3), lasts: amount });
     let status = transfer.begin(&mut rng).await?;
-    let (fault, detail) = (planned.fault.as_str().to_owned(), Some(format!("#{index}, {}", planned.amount)));
+    let fault = planned.fault.as_str().to_owned();
+    let detail = Some(format!("#{index}, {}", planned.amount));
     clients.run_state.recorder.note(&account.name, Note::Fault { fault, node: None, peer: None, detail });
-    let (node, side) = (rng.random_range(0..clients.node_count()), Side::BOTH[rng.random_range(0..2_usize)]);
+    let node = rng.random_range(0..clients.node_count());
+    let side = Side::BOTH[rng.random_range(0..2_usize)];
     let disturb = async {
         if absent.is_none() {
             sleep(amount).await;
@@ -80,8 +82,11 @@ async fn interrupt(
     attempt: u64,
     node: usize,
 ) -> Option<()> {
-    let (actor, route, request) = (account.actor("user"), Route::write(node), request_id(&clients.env));
-    let (companion, device) = (transfer.device(Side::Companion), transfer.device(side));
+    let actor = account.actor("user");
+    let route = Route::write(node);
+    let request = request_id(&clients.env);
+    let companion = transfer.device(Side::Companion);
+    let device = transfer.device(side);
     match fault {
         Fault::HandoffSkipped => {
             let skip = clients.retry(&actor, route, async |caller| caller.skip_handoff(&companion, request).await);
@@ -94,7 +99,8 @@ async fn interrupt(
         }
         Fault::HandoffUnlinked => account.unlink(&actor, &device, companion.session, route).await.map(drop),
         _ => {
-            let (id, to) = (&account.account, &clients.regions[(account.home + 1) % clients.regions.len()]);
+            let id = &account.account;
+            let to = &clients.regions[(account.home + 1) % clients.regions.len()];
             clients.retry(&actor, route, async |caller| caller.move_home(id, to, request).await).await.ok().map(drop)
         }
     }

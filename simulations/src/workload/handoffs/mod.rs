@@ -70,7 +70,8 @@ async fn follow_links(account: &SimAccount, mut rng: StdRng) {
 
 /// Registers an account that no other operation disturbs, and links a companion to it.
 async fn new_pair(clients: &Clients, name: &str, rng: &mut StdRng) -> Option<(TestAccount, LinkedDevice)> {
-    let (home, node) = (rng.random_range(0..clients.regions.len()), rng.random_range(0..clients.node_count()));
+    let home = rng.random_range(0..clients.regions.len());
+    let node = rng.random_range(0..clients.node_count());
     let account = TestAccount::register(&clients.driver, name, home).await?;
     account.link(&account.actor("phone"), &LinkOptions::via(node, home)).await?;
     let companion = account.companions().pop()?;

@@ -85,8 +85,10 @@ impl<'a> Transfer<'a> {
 
     /// Returns the status if the handoff is now transferring.
     pub async fn begin(&self, rng: &mut StdRng) -> Option<HandoffStatus> {
-        let (source, request) = (self.device(Side::Source), request_id(&self.clients.env));
-        let (actor, rollout) = (self.account.actor("source"), self.clients.run_state.rollout());
+        let source = self.device(Side::Source);
+        let request = request_id(&self.clients.env);
+        let actor = self.account.actor("source");
+        let rollout = self.clients.run_state.rollout();
         let route = Route::write(rng.random_range(0..self.clients.node_count()));
         let begin = async |caller: RecordingClient<'_>| {
             caller.begin_handoff(&source, &self.companion.session, self.chunks, self.limits, request).await
@@ -110,7 +112,8 @@ impl<'a> Transfer<'a> {
     /// because the next one supersedes it.
     async fn work(&self, side: Side, mut status: HandoffStatus, mut rng: StdRng) -> Option<HandoffState> {
         let actor = format!("{}/{side:?} of {}", self.account.name, self.companion.session).to_lowercase();
-        let (mut node, mut must_resume) = (rng.random_range(0..self.clients.node_count()), false);
+        let mut node = rng.random_range(0..self.clients.node_count());
+        let mut must_resume = false;
         for calls in 0.. {
             if let Some(absence) = self.absence.filter(|absence| (absence.side, absence.after_calls) == (side, calls)) {
                 sleep(absence.lasts).await;
@@ -141,7 +144,8 @@ impl<'a> Transfer<'a> {
         resumes: bool,
         status: &HandoffStatus,
     ) -> Result<Option<HandoffStatus>, Error> {
-        let (device, request) = (self.device(side), request_id(&self.clients.env));
+        let device = self.device(side);
+        let request = request_id(&self.clients.env);
         if resumes {
             let open = caller.resume_handoffs(&device, request).await?;
             return Ok(open.into_iter().find(|open| open.companion == status.companion));
@@ -166,7 +170,8 @@ impl<'a> Transfer<'a> {
             let lifetime_ms = node.map_or_else(|| rng.random_range(WATCH_LIFETIME_MS), |_| WATCH_LIFETIME_MS.start);
             let node = node.unwrap_or_else(|| rng.random_range(0..self.clients.node_count()));
             let caller = self.clients.recording(node, &actor);
-            let (source, request) = (self.device(Side::Source), request_id(&self.clients.env));
+            let source = self.device(Side::Source);
+            let request = request_id(&self.clients.env);
             let mut watch = HandoffWatcher::new(caller, &source, &self.companion.session, request);
             let follow =
                 async { while watch.next().await.is_ok_and(|open| open.is_some_and(|it| !it.state.has_ended())) {} };

@@ -23,8 +23,8 @@ use crate::workload::plan::ClientFault;
 impl SimAccount {
     pub async fn inject_fault(&self, (index, client_fault): (usize, ClientFault), rng: &mut StdRng) {
         let run_state = &self.clients.run_state;
-        let (fault, detail) =
-            (client_fault.fault.as_str().to_owned(), Some(format!("#{index}, {}", client_fault.amount)));
+        let fault = client_fault.fault.as_str().to_owned();
+        let detail = Some(format!("#{index}, {}", client_fault.amount));
         run_state.recorder.note(&self.name, Note::Fault { fault, node: None, peer: None, detail });
         let at = rng.random_range(0..self.clients.node_count());
         let took_effect = match client_fault.fault {
@@ -59,7 +59,8 @@ impl SimAccount {
         let nodes = self.clients.node_count();
         let mut all: FuturesUnordered<_> = (0..pairings)
             .map(|number| {
-                let (companion_at, primary_at) = (rng.random_range(0..nodes), rng.random_range(0..nodes));
+                let companion_at = rng.random_range(0..nodes);
+                let primary_at = rng.random_range(0..nodes);
                 let delay = Duration::from_millis(rng.random_range(0..400));
                 async move {
                     tokio::time::sleep(delay).await;
@@ -80,7 +81,8 @@ impl SimAccount {
     async fn break_watches(&self, at: usize, breaks: Duration) -> bool {
         let Some(displayed) = self.open(at).await else { return false };
         let watches = (0..self.clients.node_count()).map(|node| {
-            let (name, request) = (format!("{} tab {node}", displayed.name), request_id(&self.clients.env));
+            let name = format!("{} tab {node}", displayed.name);
+            let request = request_id(&self.clients.env);
             let watched = (&displayed.device, &displayed.ticket);
             async move { self.clients.recording(node, &name).watch_linked(watched, request, breaks).await.is_ok() }
         });
@@ -99,8 +101,9 @@ impl SimAccount {
         let Some(signed) = self.sign(&actor, displayed, &options).await else { return false };
         let mut all: FuturesUnordered<_> = (0..times)
             .map(|number| {
-                let (name, approval, node) =
-                    (format!("{}/storm {number}", self.name), &signed.approval, at + number as usize);
+                let name = format!("{}/storm {number}", self.name);
+                let approval = &signed.approval;
+                let node = at + number as usize;
                 async move { self.clients.recording(node, &name).approve(approval).await.is_ok() }
             })
             .collect();
@@ -139,7 +142,8 @@ impl SimAccount {
         let sim_accounts = self.clients.sim_accounts();
         let others: Vec<_> = sim_accounts.iter().filter(|other| other.name != self.name).collect();
         let (Some(other), Some(displayed)) = (others.choose(rng), self.open(at).await) else { return false };
-        let (actor, stranger) = (self.actor("phone x"), other.actor(&format!("phone strays to {}", self.name)));
+        let actor = self.actor("phone x");
+        let stranger = other.actor(&format!("phone strays to {}", self.name));
         let options = LinkOptions::via(at, at);
         if rng.random_bool(0.5) {
             // The other account scans first, so the ticket is bound to it.

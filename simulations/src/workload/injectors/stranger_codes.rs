@@ -24,7 +24,8 @@ impl SimAccount {
         }
         let name = format!("besieged-{index}");
         let owner = SimAccount::register(&self.clients, &name, self.home, usize::MAX).await?;
-        let (phone, displayed) = (owner.actor("phone"), owner.open_code(node).await?);
+        let phone = owner.actor("phone");
+        let displayed = owner.open_code(node).await?;
         sleep(ATTACH_DELAY).await;
         owner.type_code(&phone, (&wrong_code(&displayed.code, 0), true), node + 1).await;
 
@@ -34,7 +35,8 @@ impl SimAccount {
         owner.cancel(&first.name, (&first.device, &first.ticket), node).await;
         sleep(ATTACH_DELAY).await;
 
-        let (primary, request) = (owner.primary(), request_id(&self.clients.env));
+        let primary = owner.primary();
+        let request = request_id(&self.clients.env);
         let actor = Actor::new(format!("{} is typed", displayed.name));
         let typed = self.clients.retry(&actor, Route::write(node + 1), async |caller| {
             caller.scan_code_of(&primary, &displayed.code, &displayed.ticket, request).await

@@ -117,7 +117,8 @@ impl Operator<'_> {
     /// Carries out one topology event. Returns `None` if it is not possible now or does not complete.
     async fn execute(&mut self, kind: TopologyEvent) -> Option<()> {
         let region = self.rng.random_range(0..self.clients.regions.len());
-        let (nodes, for_ms) = (self.nodes_in(region), self.rng.random_range(4_000..18_000));
+        let nodes = self.nodes_in(region);
+        let for_ms = self.rng.random_range(4_000..18_000);
         let injection = match kind {
             TopologyEvent::RegionLost => Injection::PowerLoss { nodes, lose_per_mille: 1_000, down_ms: for_ms },
             TopologyEvent::RegionCut => Injection::Partition { nodes, clients: self.rng.random(), for_ms },
@@ -168,7 +169,8 @@ impl Operator<'_> {
     }
 
     async fn replace(&mut self, region: usize) -> Option<()> {
-        let (old, new) = (*self.nodes_in(region).choose(&mut self.rng)?, self.spare_in(region)?);
+        let old = *self.nodes_in(region).choose(&mut self.rng)?;
+        let new = self.spare_in(region)?;
         self.send_command(WorldCommand::Inject(Injection::Wipe { node: old, down_ms: 0 })).await?;
         self.add_node(new).await?;
         self.decommission(old).await
@@ -275,7 +277,8 @@ impl Operator<'_> {
 
     async fn move_slots(&mut self, is_split: bool) -> Option<()> {
         let started = self.start_transfer(is_split).await;
-        let (mut rng, driver) = (StdRng::from_rng(&mut self.rng), self.patient_driver());
+        let mut rng = StdRng::from_rng(&mut self.rng);
+        let driver = self.patient_driver();
         // The migration may have started even if no reply arrived.
         let load =
             async |is_over: &dyn Fn() -> bool| account_migration::migrate_until(&driver, &mut rng, &is_over).await;
@@ -343,7 +346,9 @@ impl Operator<'_> {
         let started = self.call(async |client| client.move_slots(from, into, topology.map_epoch).await).await;
         let is_moving = async |now: &GetTopologyReply| now.transfer.is_none_or(|transfer| !transfer.is_founding);
         self.wait_for_topology("the new directory shard has not started", is_moving).await?;
-        let (seed, driver, nodes) = (self.rng.random(), self.patient_driver(), self.clients.node_count());
+        let seed = self.rng.random();
+        let driver = self.patient_driver();
+        let nodes = self.clients.node_count();
         let load = async |is_over: &dyn Fn() -> bool| registration::race_until((&driver, nodes), seed, &is_over).await;
         self.finish_transfer_under(load).await.and(started)
     }
@@ -376,7 +381,8 @@ impl Operator<'_> {
     }
 
     async fn wait_for_topology(&self, failure: &str, condition: impl AsyncFn(&GetTopologyReply) -> bool) -> Option<()> {
-        let (run_state, mut healed) = (&self.clients.run_state, None);
+        let run_state = &self.clients.run_state;
+        let mut healed = None;
         loop {
             let topology = self.call(Client::topology).await?;
             if condition(&topology).await {

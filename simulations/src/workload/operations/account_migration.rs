@@ -27,8 +27,10 @@ pub async fn reach_failpoint(clients: &Clients, driver: &Arc<Driver>, planned: &
     tokio::time::sleep(Duration::from_millis(planned.at_ms).saturating_sub(clock::now())).await;
     let migrate = async |home: usize| {
         let account = TestAccount::register(driver, &format!("moved{}.{home}", planned.index), home).await?;
-        let (to, request) = (&driver.regions[(home + 1) % driver.regions.len()], request_id(&driver.env));
-        let (operator, route) = (account.actor("operator"), Route::write(home));
+        let to = &driver.regions[(home + 1) % driver.regions.len()];
+        let request = request_id(&driver.env);
+        let operator = account.actor("operator");
+        let route = Route::write(home);
         driver.retry(&operator, route, async |caller| caller.move_home(&account.account, to, request).await).await.ok()
     };
     if clients.run_state.phase() == Phase::Faults {
@@ -42,9 +44,11 @@ pub async fn migrate_until(driver: &Arc<Driver>, rng: &mut StdRng, is_over: &imp
         let mut home = rng.random_range(0..driver.regions.len());
         let account = TestAccount::register(driver, &format!("traveller{:x}", rng.random::<u32>()), home).await?;
         while !is_over() {
-            let (route, operator) = (Route::write(home), account.actor("operator"));
+            let route = Route::write(home);
+            let operator = account.actor("operator");
             home = (home + 1) % driver.regions.len();
-            let (to, request) = (&driver.regions[home], request_id(&driver.env));
+            let to = &driver.regions[home];
+            let request = request_id(&driver.env);
             driver.retry(&operator, route, async |caller| caller.move_home(&account.account, to, request).await).await;
             tokio::time::sleep(Duration::from_millis(rng.random_range(300..900))).await;
         }
@@ -56,7 +60,8 @@ pub async fn migrate_until(driver: &Arc<Driver>, rng: &mut StdRng, is_over: &imp
 impl SimAccount {
     /// Migrates the account to a random region, possibly its current one, and links or unlinks a companion meanwhile.
     pub async fn migrate(&self, actor: &Actor, options: &LinkOptions, rng: &mut StdRng) {
-        let (clients, request) = (&self.clients, request_id(&self.clients.env));
+        let clients = &self.clients;
+        let request = request_id(&self.clients.env);
         let to = &clients.regions[rng.random_range(0..clients.regions.len())];
         let operator = self.actor("operator");
         let call = clients.retry(&operator, Route::write(options.primary_at), async |caller| {

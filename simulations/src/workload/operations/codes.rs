@@ -25,7 +25,9 @@ impl SimAccount {
     /// The companion cancels a ticket that does not link, so that later codes can only be meant for the next one.
     pub async fn link_by_code(&self, actor: &Actor, delay: Duration, wrong_tries: usize, options: &LinkOptions) {
         let Some(displayed) = self.open_code(options.companion_at).await else { return };
-        let (name, device, ticket) = (displayed.name.clone(), displayed.device.clone(), displayed.ticket);
+        let name = displayed.name.clone();
+        let device = displayed.device.clone();
+        let ticket = displayed.ticket;
         tokio::time::sleep(delay).await;
         self.mistype(&displayed, wrong_tries, options.primary_at).await;
         if let Some((signer, key)) = self.type_code(actor, (&displayed.code, false), options.primary_at).await {
@@ -51,14 +53,18 @@ impl SimAccount {
 
     /// Opens a code ticket for this account as a new companion.
     pub async fn open_code(&self, node: usize) -> Option<DisplayedCode> {
-        let (clients, name, device) = (&self.clients, self.next_companion(), self.clients.device());
+        let clients = &self.clients;
+        let name = self.next_companion();
+        let device = self.clients.device();
         let requester = Requester { device: device_info("desktop", &name), location: "somewhere".into() };
-        let (request, actor) = (request_id(&clients.env), Actor::new(&name));
+        let request = request_id(&clients.env);
+        let actor = Actor::new(&name);
         let result = clients.retry(&actor, Route::write(node), async |caller| {
             caller.open_code(&device, &self.account, &requester, request).await
         });
         let reply = result.await.ok()?;
-        let (ticket, code) = (TicketId::from_slice(&reply.ticket)?, Code::parse(&reply.code)?);
+        let ticket = TicketId::from_slice(&reply.ticket)?;
+        let code = Code::parse(&reply.code)?;
         Some(DisplayedCode { name, device, ticket, code })
     }
 
@@ -70,7 +76,8 @@ impl SimAccount {
         (code, is_wrong): (&Code, bool),
         first_node: usize,
     ) -> Option<(LinkedDevice, PublicKey)> {
-        let (phone, request) = (self.primary(), request_id(&self.clients.env));
+        let phone = self.primary();
+        let request = request_id(&self.clients.env);
         let result = self.clients.retry(actor, Route::write(first_node), async |caller| {
             caller.scan_code(&phone, (code, is_wrong), request).await
         });
@@ -95,7 +102,8 @@ impl SimAccount {
         options: &LinkOptions,
     ) -> SignedApproval {
         let DisplayedCode { name, device, ticket, .. } = displayed;
-        let (request, replaces) = (request_id(&self.clients.env), options.replaces);
+        let request = request_id(&self.clients.env);
+        let replaces = options.replaces;
         let approve = Approve { ticket, device_key, replaces, envelope: b"opaque to the cluster".to_vec() };
         let number = MatchNumber::of(&device_key, &ticket);
         let message = self.clients.client(options.primary_at).approval_with_number(&signer, &approve, number, request);

@@ -46,10 +46,15 @@ struct Targets {
 
 /// Registers an account, and makes calls in the name of its primary.
 pub async fn forge(clients: &Clients, driver: &Arc<Driver>, name: &str, rng: &mut StdRng) -> Option<()> {
-    let (seed, cluster, node) = (rng.random(), driver.device().cluster(), rng.random_range(0..clients.node_count()));
-    let (device, id, request) =
-        (Device::new(&seed, cluster), AccountId::new(name.as_bytes())?, request_id(&driver.env));
-    let (actor, info, home) = (Actor::new(format!("{name}/phone")), device_info("phone", name), &driver.regions[0]);
+    let seed = rng.random();
+    let cluster = driver.device().cluster();
+    let node = rng.random_range(0..clients.node_count());
+    let device = Device::new(&seed, cluster);
+    let id = AccountId::new(name.as_bytes())?;
+    let request = request_id(&driver.env);
+    let actor = Actor::new(format!("{name}/phone"));
+    let info = device_info("phone", name);
+    let home = &driver.regions[0];
     let register = async |caller: RecordingClient<'_>| caller.register(&device, &id, (&info, home), request).await;
     let account = TestAccount::new(driver, name, 0, driver.retry(&actor, Route::write(node), register).await.ok()?.0);
     let companion = account.link(&actor, &LinkOptions::via(node, node)).await?.session;
@@ -80,7 +85,9 @@ async fn send(
     forger: &LinkedDevice,
     targets: &Targets,
 ) -> Result<(), Error> {
-    let (request, key, info) = (request_id(&driver.env), driver.device(), device_info("phone", "forger"));
+    let request = request_id(&driver.env);
+    let key = driver.device();
+    let info = device_info("phone", "forger");
     match call {
         Call::Unlink => caller.unlink(forger, &targets.companion, request).await.map(drop),
         Call::UnlinkOthers => caller.unlink_others(forger, request).await.map(drop),

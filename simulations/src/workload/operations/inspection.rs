@@ -41,7 +41,8 @@ struct Inspection<'a> {
 
 /// Makes one call after another until the fault phase ends. It does not retry them.
 pub async fn run(clients: &Clients, mut rng: StdRng) {
-    let (accounts, mut views) = (clients.sim_accounts(), Vec::new());
+    let accounts = clients.sim_accounts();
+    let mut views = Vec::new();
     while let Some(account) = accounts.choose(&mut rng) {
         let pause = Duration::from_millis(rng.random_range(200..3_000));
         if timeout(pause, clients.run_state.wait(Phase::Heal)).await.is_ok() {
@@ -121,8 +122,8 @@ impl Inspection<'_> {
     async fn get_ticket(&self, rng: &mut StdRng) -> Result<(), Error> {
         let Some(ticket) = self.account.past_tickets().choose(rng).map(|it| it.ticket) else { return Ok(()) };
         let reply = self.client.ticket_status(&ticket).await?;
-        let (text, when) =
-            (format!("GetTicket returned {reply:?}"), if reply.is_stale { When::Before } else { When::During });
+        let text = format!("GetTicket returned {reply:?}");
+        let when = if reply.is_stale { When::Before } else { When::During };
         self.expect(Subject::Ticket(ticket), when, text, move |state| {
             let Some(State::Ticket(pairing)) = state else { return false };
             pairing.ticket.as_ref().is_some_and(|ticket| {
@@ -147,7 +148,8 @@ impl Inspection<'_> {
             region: region.map(|index| self.clients.regions[index].clone()).unwrap_or_default(),
             ..ListAccountsRequest::default()
         };
-        let (region, mut ids) = (region.and_then(|index| Some(RegionIndex(index.try_into().ok()?))), Vec::new());
+        let region = region.and_then(|index| Some(RegionIndex(index.try_into().ok()?)));
+        let mut ids = Vec::new();
         loop {
             let page = self.client.list_accounts(request.clone()).await?;
             for summary in page.accounts {
@@ -171,7 +173,9 @@ impl Inspection<'_> {
 
     /// Also imports the deleted accounts again, which must change nothing.
     async fn export(&self) -> Result<(), Error> {
-        let (mut export, mut exported, mut deleted) = (self.client.export_accounts(None), Vec::new(), Vec::new());
+        let mut export = self.client.export_accounts(None);
+        let mut exported = Vec::new();
+        let mut deleted = Vec::new();
         while let Some(page) = export.next().await? {
             for bundle in page.accounts {
                 let Some(id) = AccountId::new(&bundle.account) else { continue };

@@ -65,13 +65,15 @@ impl Life<'_> {
         if let Some(first) = self.account.companions().first().filter(|_| self.rng.random_bool(0.5)) {
             let route = self.route();
             if self.rng.random_bool(0.5) {
-                let (actor, primary) = (self.account.actor("phone"), self.account.primary());
+                let actor = self.account.actor("phone");
+                let primary = self.account.primary();
                 let reply = self.account.unlink(&actor, &primary, first.session, route).await;
                 if let Some(position) = reply.and_then(|reply| reply.position) {
                     revocations::check_await_all(self.clients, self.node(), position).await;
                 }
             } else {
-                let (target, is_compromised) = ((&first.account, &first.session), self.rng.random_bool(0.5));
+                let target = (&first.account, &first.session);
+                let is_compromised = self.rng.random_bool(0.5);
                 let request = request_id(&self.driver.env);
                 let call = async |caller: RecordingClient<'_>| {
                     caller.unlink_as_operator(target, is_compromised, request).await
@@ -88,16 +90,21 @@ impl Life<'_> {
 
     /// The limit may be too low for the links that follow.
     async fn set_limit(&mut self) {
-        let (primary, limit, request) =
-            (self.account.primary(), self.rng.random_range(1..7), request_id(&self.driver.env));
+        let primary = self.account.primary();
+        let limit = self.rng.random_range(1..7);
+        let request = request_id(&self.driver.env);
         let call = async |caller: RecordingClient<'_>| caller.client.set_limit(&primary, limit, request).await;
         self.driver.retry(&self.account.actor("phone"), self.route(), call).await;
     }
 
     /// A new phone tries to become the primary, while the account may migrate and a device may object.
     async fn recover(&mut self) -> Option<()> {
-        let (driver, id, actor) = (self.driver, self.account.account.clone(), self.account.actor("new phone"));
-        let (device, info, keep_companions) = (driver.device(), device_info("phone", "new"), self.rng.random_bool(0.7));
+        let driver = self.driver;
+        let id = self.account.account.clone();
+        let actor = self.account.actor("new phone");
+        let device = driver.device();
+        let info = device_info("phone", "new");
+        let keep_companions = self.rng.random_bool(0.7);
         let request = request_id(&driver.env);
         let start = async |caller: RecordingClient<'_>| {
             caller.client.start_recovery(&device, &id, &info, !keep_companions, request).await
@@ -107,7 +114,8 @@ impl Life<'_> {
 
         // To the history checkers, the attempts below are one replacement of the primary with an unknown outcome.
         let request = request_id(&driver.env);
-        let (account, device_key) = (id.to_string(), device.key().to_string());
+        let account = id.to_string();
+        let device_key = device.key().to_string();
         let replacement = Operation::ReplacePrimary {
             account,
             device_key,
@@ -117,7 +125,8 @@ impl Life<'_> {
         };
         drop(driver.recorder.call(&self.account.actor("recovery").name(), replacement));
 
-        let (objects_at, mut has_objection) = (self.rng.random_range(0..2 * POLLS_MAX), false);
+        let objects_at = self.rng.random_range(0..2 * POLLS_MAX);
+        let mut has_objection = false;
         for poll in 0..POLLS_MAX {
             if self.clients.run_state.phase() != Phase::Faults {
                 break;
@@ -159,7 +168,9 @@ impl Life<'_> {
 
     /// Repeats each request until it has a reply, so that the account does not stay locked.
     async fn lock_briefly(&mut self) {
-        let (id, operator, route) = (self.account.account.clone(), self.account.actor("operator"), self.route());
+        let id = self.account.account.clone();
+        let operator = self.account.actor("operator");
+        let route = self.route();
         for is_lock in [true, false] {
             let request = request_id(&self.driver.env);
             let call = async |caller: RecordingClient<'_>| match is_lock {
@@ -178,7 +189,8 @@ impl Life<'_> {
 
     async fn maybe_migrate(&mut self) {
         if let Some(to) = self.driver.regions.choose(&mut self.rng).filter(|_| self.rng.random_bool(0.4)) {
-            let (request, route) = (request_id(&self.driver.env), self.route());
+            let request = request_id(&self.driver.env);
+            let route = self.route();
             let call = async |caller: RecordingClient<'_>| caller.move_home(&self.account.account, to, request).await;
             self.driver.retry(&self.account.actor("operator"), route, call).await;
         }
@@ -186,10 +198,13 @@ impl Life<'_> {
 
     /// Deletes the account while a link may be under way, and then tries to use its sessions and its id.
     async fn delete(&mut self) {
-        let (primary, request) = (self.account.primary(), request_id(&self.driver.env));
-        let (signer, route, options) =
-            (self.rng.random_bool(0.6).then_some(&primary), self.route(), self.link_options());
-        let (delay, is_linking) = (Duration::from_millis(self.rng.random_range(0..400)), self.rng.random_bool(0.5));
+        let primary = self.account.primary();
+        let request = request_id(&self.driver.env);
+        let signer = self.rng.random_bool(0.6).then_some(&primary);
+        let route = self.route();
+        let options = self.link_options();
+        let delay = Duration::from_millis(self.rng.random_range(0..400));
+        let is_linking = self.rng.random_bool(0.5);
         let delete = async {
             sleep(delay).await;
             let call = async |caller: RecordingClient<'_>| caller.delete(&primary.account, signer, request).await;
@@ -203,7 +218,8 @@ impl Life<'_> {
     }
 
     async fn use_after_deletion(&mut self, primary: &LinkedDevice) {
-        let (actor, id) = (self.account.actor("auditor"), &primary.account);
+        let actor = self.account.actor("auditor");
+        let id = &primary.account;
         for device in self.account.companions().iter().chain([primary]) {
             let validate =
                 async |caller: RecordingClient<'_>| caller.validate((id, device.session), Level::Linearizable).await;
@@ -212,9 +228,11 @@ impl Life<'_> {
         if self.reuses_deleted_ids {
             return;
         }
-        let (device, info, request) =
-            (self.driver.device(), device_info("phone", "heir"), request_id(&self.driver.env));
-        let (home, route) = (&self.driver.regions[self.rng.random_range(0..self.driver.regions.len())], self.route());
+        let device = self.driver.device();
+        let info = device_info("phone", "heir");
+        let request = request_id(&self.driver.env);
+        let home = &self.driver.regions[self.rng.random_range(0..self.driver.regions.len())];
+        let route = self.route();
         let register = async |caller: RecordingClient<'_>| caller.register(&device, id, (&info, home), request).await;
         let is_registered = self.driver.retry(&actor, route, register).await.ok().is_some();
         self.expect(!is_registered, "its id was registered again after the deletion");

@@ -37,8 +37,9 @@ impl SimAccount {
 
     /// Rotates a companion's key. If the outcome is unknown, the workload stops using that companion.
     pub async fn rotate_companion(&self, actor: &Actor, companion: &LinkedDevice, route: Route) {
-        let (signer, device, request) =
-            (self.with_epoch(companion), self.clients.device(), request_id(&self.clients.env));
+        let signer = self.with_epoch(companion);
+        let device = self.clients.device();
+        let request = request_id(&self.clients.env);
         match self.clients.retry(actor, route, async |caller| caller.rotate_key(&signer, &device, request).await).await
         {
             Reply::Ok((member, _)) => self.rekey(&member),
@@ -94,7 +95,8 @@ impl SimAccount {
 
     /// Locks the account as an operator and unlocks it after `for_ms`.
     pub async fn lock_for(&self, actor: &Actor, for_ms: u64, first_node: usize) {
-        let (request, route) = (request_id(&self.clients.env), Route::write(first_node));
+        let request = request_id(&self.clients.env);
+        let route = Route::write(first_node);
         self.set_locked(true);
         let result = self.clients.retry(actor, route, async |caller| caller.lock(&self.account, request).await);
         if let Reply::Ok(reply) = result.await {
@@ -106,7 +108,8 @@ impl SimAccount {
 
     /// Unlocks the account as an operator. Returns false if the outcome is unknown.
     pub async fn unlock(&self, actor: &Actor, first_node: usize) -> bool {
-        let (request, route) = (request_id(&self.clients.env), Route::write(first_node));
+        let request = request_id(&self.clients.env);
+        let route = Route::write(first_node);
         let result = self.clients.retry(actor, route, async |caller| caller.unlock(&self.account, request).await);
         match result.await {
             Reply::Ok(reply) => self.observe_epoch(reply.auth_epoch),

@@ -18,13 +18,16 @@ const SESSIONS: usize = 4;
 
 /// Imports the account `name`, pins a companion, attacks it from a sibling, and finally unpins and unlinks it.
 pub async fn attack_pin(driver: &Arc<Driver>, nodes: usize, name: &str, rng: &mut StdRng) -> Option<()> {
-    let (node, home) = (rng.random_range(0..nodes), rng.random_range(0..driver.regions.len()));
+    let node = rng.random_range(0..nodes);
+    let home = rng.random_range(0..driver.regions.len());
     let route = Route::write(node);
     let [primary, sibling, pinned, _] = import(driver, name, home, route).await?;
     let account = TestAccount::new(driver, name, home, primary);
-    let (phone, actor) = (account.actor("phone"), account.actor("old companion"));
+    let phone = account.actor("phone");
+    let actor = account.actor("old companion");
     let pin = async |is_pinned: bool| {
-        let (primary, request) = (account.primary(), request_id(&driver.env));
+        let primary = account.primary();
+        let request = request_id(&driver.env);
         let target = (&pinned.session, is_pinned);
         driver.retry(&phone, route, async |caller| caller.pin(&primary, target, request).await).await.ok()
     };
@@ -40,7 +43,8 @@ pub async fn attack_pin(driver: &Arc<Driver>, nodes: usize, name: &str, rng: &mu
     }
     let target = if rng.random_bool(0.2) { account.primary().session } else { pinned.session };
     account.unlink(&actor, &sibling, target, route).await;
-    let (approver, replaces) = (Some(sibling.clone()), Some(pinned.session));
+    let approver = Some(sibling.clone());
+    let replaces = Some(pinned.session);
     account.link(&actor, &LinkOptions { approver, replaces, ..LinkOptions::via(home, node) }).await;
     let request = request_id(&driver.env);
     let others = driver.retry(&actor, route, async |caller| caller.unlink_others(&sibling, request).await);
@@ -51,7 +55,8 @@ pub async fn attack_pin(driver: &Arc<Driver>, nodes: usize, name: &str, rng: &mu
 
 /// Imports an account of new devices and returns them, the primary first.
 async fn import(driver: &Driver, name: &str, home: usize, route: Route) -> Option<[LinkedDevice; SESSIONS]> {
-    let (account, home_region) = (AccountId::new(name.as_bytes())?, &driver.regions[home]);
+    let account = AccountId::new(name.as_bytes())?;
+    let home_region = &driver.regions[home];
     let devices = [(); SESSIONS].map(|()| (SessionId(driver.env.random()), driver.device()));
     let record = |(seq, (session, device)): (u64, &(SessionId, Device))| SessionRecord {
         session: raw(session.as_bytes()),
@@ -82,7 +87,8 @@ async fn import(driver: &Driver, name: &str, home: usize, route: Route) -> Optio
     let installed = driver.retry(&operator, route, async |caller| caller.import(&account, &item).await).await.ok()?;
     Some(devices.map(|(session, device)| {
         driver.add_session(&account, session);
-        let (account, home_region) = (account.clone(), home_region.clone());
+        let account = account.clone();
+        let home_region = home_region.clone();
         LinkedDevice { device, account, session, auth_epoch: installed.auth_epoch, home_region }
     }))
 }

@@ -14,7 +14,9 @@ impl SimAccount {
     /// cancellation must all report the same outcome.
     pub async fn cancel_late(&self, actor: &Actor, options: &LinkOptions, after: Duration) {
         let Some(displayed) = self.open(options.companion_at).await else { return };
-        let (name, device, ticket) = (displayed.name.clone(), displayed.device.clone(), displayed.ticket);
+        let name = displayed.name.clone();
+        let device = displayed.device.clone();
+        let ticket = displayed.ticket;
         let Some(signed) = self.sign(actor, displayed, options).await else { return };
         let cancelling = async {
             tokio::time::sleep(after).await;
@@ -25,7 +27,8 @@ impl SimAccount {
 
     /// Cancels a ticket as the companion `name`.
     pub async fn cancel(&self, name: &str, (device, ticket): (&Device, &TicketId), node: usize) {
-        let (companion, request) = (Actor::new(format!("{name} gives up")), request_id(&self.clients.env));
+        let companion = Actor::new(format!("{name} gives up"));
+        let request = request_id(&self.clients.env);
         let route = Route::write(node);
         self.clients.retry(&companion, route, async |caller| caller.cancel(device, ticket, request).await).await;
     }

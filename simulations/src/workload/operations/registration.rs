@@ -31,7 +31,8 @@ pub async fn race_until(cluster: (&Driver, usize), seed: u64, is_over: &dyn Fn()
 pub async fn race((driver, nodes): (&Driver, usize), name: &str, rng: &mut StdRng) {
     let Some(account) = AccountId::new(name.as_bytes()) else { return };
     let mut draw_place = || (Route::write(rng.random_range(0..nodes)), rng.random_range(0..driver.regions.len()));
-    let ((mut first_route, first_home), (second_route, second_home)) = (draw_place(), draw_place());
+    let (mut first_route, first_home) = draw_place();
+    let (second_route, second_home) = draw_place();
     // The second phone starts during any step of the first one's registration, or soon after.
     let mut delay = Duration::from_millis(rng.random_range(0..150));
     if rng.random_bool(0.3) {
@@ -40,7 +41,9 @@ pub async fn race((driver, nodes): (&Driver, usize), name: &str, rng: &mut StdRn
         delay += abandon_after;
     }
     let register = async |role: &str, route: Route, home: usize| {
-        let (device, request, info) = (driver.device(), request_id(&driver.env), device_info("phone", name));
+        let device = driver.device();
+        let request = request_id(&driver.env);
+        let info = device_info("phone", name);
         let attempt = async |caller: RecordingClient<'_>| {
             caller.register(&device, &account, (&info, &driver.regions[home]), request).await
         };

@@ -21,10 +21,13 @@ impl SimAccount {
     /// Opens a ticket and scans it from the same network. Then repeats the opening from another network, as a thief of
     /// the request could, and scans from there.
     pub async fn compare_networks(&self, actor: &Actor, route: Route, rng: &mut StdRng) -> Option<()> {
-        let (clients, network) = (&self.clients, rng.random::<u8>());
+        let clients = &self.clients;
+        let network = rng.random::<u8>();
         let [laptop, phone] = [1, 2].map(|host| Ipv4Addr::new(10, 1, network, host));
         let elsewhere = Ipv4Addr::new(10, 2, network, 1);
-        let (name, device, request) = (self.next_companion(), clients.device(), request_id(&clients.env));
+        let name = self.next_companion();
+        let device = clients.device();
+        let request = request_id(&clients.env);
         let requester = Requester { device: device_info("web", &name), location: "somewhere".into() };
         let companion = Actor::new(&name);
         let open = async |caller: RecordingClient<'_>| caller.open(&device, &requester, request).await;
@@ -42,7 +45,8 @@ impl SimAccount {
             if address == elsewhere {
                 self.call_from(elsewhere, &companion, route, open).await?;
             }
-            let (primary, request) = (self.primary(), request_id(&clients.env));
+            let primary = self.primary();
+            let request = request_id(&clients.env);
             let scan = async |caller: RecordingClient<'_>| {
                 caller.scan(&primary, (&displayed.ticket, &displayed.qr.reference), request).await
             };

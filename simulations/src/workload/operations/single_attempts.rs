@@ -21,13 +21,16 @@ pub const RULE: &str = "unavailable_with_effect";
 
 /// Runs until the fault phase ends.
 pub async fn run(clients: &Clients, driver: &Arc<Driver>, mut rng: StdRng) -> Option<()> {
-    let (run_state, home) = (&clients.run_state, rng.random_range(0..driver.regions.len()));
-    let (primary, node) = (TestAccount::register(driver, "hasty", home).await?.primary(), home + 1);
+    let run_state = &clients.run_state;
+    let home = rng.random_range(0..driver.regions.len());
+    let primary = TestAccount::register(driver, "hasty", home).await?.primary();
+    let node = home + 1;
     // Another region's node forwards the writes.
     let client = clients.connect_once(node % clients.node_count()).ok()?;
     while timeout(Duration::from_millis(rng.random_range(100..900)), run_state.wait(Phase::Heal)).await.is_err() {
-        let (request, called_us, duplication) =
-            (request_id(&driver.env), run_state.now_us(), run_state.disturbances.duplication());
+        let request = request_id(&driver.env);
+        let called_us = run_state.now_us();
+        let duplication = run_state.disturbances.duplication();
         let operator = Operator { client: &client, account: &primary.account, request };
         let result = operator.set_limit(rng.random_range(1..7)).await;
         if result.is_err_and(|error| error.reason() == Some(Reason::ShardUnavailable))

@@ -92,9 +92,12 @@ impl Succession<'_> {
     }
 
     async fn sign_out_and_log_in(&mut self) -> Option<()> {
-        let (old, companions, rollout) = (self.account.primary(), self.account.companions(), self.rollout());
+        let old = self.account.primary();
+        let companions = self.account.companions();
+        let rollout = self.rollout();
         let recoveries = self.recoveries();
-        let (end_companions, is_operator) = (self.rng.random_bool(0.4), self.rng.random_bool(0.3));
+        let end_companions = self.rng.random_bool(0.4);
+        let is_operator = self.rng.random_bool(0.3);
         let sign_out = self.call(async |caller, request| match is_operator {
             true => operator(caller, &old.account, request).sign_out_primary(end_companions).await,
             false => caller.client.sign_out_primary(&old, end_companions, request).await,
@@ -130,14 +133,17 @@ impl Succession<'_> {
     }
 
     async fn approve_new_phone(&mut self) -> Option<()> {
-        let (old, phone, recoveries) = (self.account.primary(), self.driver.device(), self.recoveries());
+        let old = self.account.primary();
+        let phone = self.driver.device();
+        let recoveries = self.recoveries();
         let (recovery, _) = self.start_recovery(&phone, Duration::ZERO).await?;
         if let Some(companion) = self.account.companions().first().map(|it| self.account.with_epoch(it)) {
             let reply = self.call(async |it, request| it.client.approve_recovery(&companion, &recovery, request).await);
             let is_refused = reply.await.ok().is_none();
             self.expect(RULE, is_refused, "a companion has approved a new phone");
         }
-        let (is_operator, rollout) = (self.rng.random_bool(0.3), self.rollout());
+        let is_operator = self.rng.random_bool(0.3);
+        let rollout = self.rollout();
         let approve = self.call(async |caller, request| match is_operator {
             true => operator(caller, &old.account, request).approve_recovery(&recovery).await,
             false => caller.client.approve_recovery(&old, &recovery, request).await,
@@ -155,7 +161,8 @@ impl Succession<'_> {
 
     /// Returns the recovery's id and the time until it is ready.
     async fn start_recovery(&mut self, phone: &Device, login_age: Duration) -> Option<(AccountRecoveryId, u64)> {
-        let (id, info) = (self.account.account.clone(), device_info("phone", "next"));
+        let id = self.account.account.clone();
+        let info = device_info("phone", "next");
         let start = self.call(async |it, request| {
             it.client.clone().with_login_age(login_age).start_recovery(phone, &id, &info, false, request).await
         });
@@ -180,10 +187,13 @@ impl Succession<'_> {
 
     /// Leaves a token, an unsent approval and a typed code behind, and tries them on the next account.
     async fn delete_and_register(&mut self) -> Option<()> {
-        let (actor, id, options) = (self.account.actor("phone"), self.account.account.clone(), self.link_options());
+        let actor = self.account.actor("phone");
+        let id = self.account.account.clone();
+        let options = self.link_options();
         let displayed = self.account.open(options.companion_at).await?;
         let signed = self.account.sign(&actor, displayed, &options).await?;
-        let (old, code) = (self.account.primary(), self.open_code().await?);
+        let old = self.account.primary();
+        let code = self.open_code().await?;
         self.call(async |caller, request| caller.scan_code(&old, (&code, false), request).await).await.ok()?;
         let token = self.call(async |caller, request| caller.renew(&old, request).await).await.ok()??;
         let before = self.call(async |caller, _| caller.list(&id).await).await.ok()?;
@@ -218,7 +228,9 @@ impl Succession<'_> {
     }
 
     async fn open_code(&mut self) -> Option<Code> {
-        let (id, device, requester) = (self.account.account.clone(), self.driver.device(), Requester::default());
+        let id = self.account.account.clone();
+        let device = self.driver.device();
+        let requester = Requester::default();
         let opened = self.call(async |caller, request| caller.open_code(&device, &id, &requester, request).await).await;
         sleep(CODE_DELAY).await;
         Code::parse(&opened.ok()?.code)
@@ -226,9 +238,12 @@ impl Succession<'_> {
 
     /// The phone asks for any home region.
     async fn register_again(&mut self) -> Option<LinkedDevice> {
-        let (driver, id, rollout) = (self.driver, self.account.account.clone(), self.rollout());
-        let (phone, info, home) =
-            (driver.device(), device_info("phone", "next"), driver.regions.choose(&mut self.rng)?);
+        let driver = self.driver;
+        let id = self.account.account.clone();
+        let rollout = self.rollout();
+        let phone = driver.device();
+        let info = device_info("phone", "next");
+        let home = driver.regions.choose(&mut self.rng)?;
         let reply = self.call(async |caller, request| caller.register(&phone, &id, (&info, home), request).await).await;
         check_gated_by_version_3(&self.clients.run_state, "Register of a deleted id", rollout, &reply);
         let is_taken = matches!(&reply, Reply::Refused(error) if error.reason() == Some(Reason::AccountExists));
@@ -240,7 +255,8 @@ impl Succession<'_> {
 
     /// The next step may meet the migration at any stage.
     async fn maybe_migrate(&mut self) {
-        let (driver, id) = (self.driver, self.account.account.clone());
+        let driver = self.driver;
+        let id = self.account.account.clone();
         if let Some(to) = driver.regions.choose(&mut self.rng).filter(|_| self.rng.random_bool(0.4)) {
             let migrate = self.call(async |caller, request| caller.move_home(&id, to, request).await);
             _ = timeout(DEADLINE / 4, migrate).await;
@@ -273,8 +289,9 @@ impl Succession<'_> {
 
     /// Retries one request, starting at a random node.
     async fn call<T>(&mut self, attempt: impl AsyncFn(RecordingClient<'_>, RequestId) -> Result<T, Error>) -> Reply<T> {
-        let (actor, route, request) =
-            (self.account.actor("owner"), Route::write(self.node()), request_id(&self.driver.env));
+        let actor = self.account.actor("owner");
+        let route = Route::write(self.node());
+        let request = request_id(&self.driver.env);
         Box::pin(self.driver.retry(&actor, route, async |caller| attempt(caller, request).await)).await
     }
 

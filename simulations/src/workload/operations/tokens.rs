@@ -29,7 +29,8 @@ impl SimAccount {
     }
 
     pub async fn new_token(&self, actor: &Actor, signer: &LinkedDevice, first_node: usize) -> Option<Token> {
-        let (request, route) = (request_id(&self.clients.env), Route::read(first_node));
+        let request = request_id(&self.clients.env);
+        let route = Route::read(first_node);
         self.clients.retry(actor, route, async |caller| caller.renew(signer, request).await).await.ok().flatten()
     }
 
@@ -61,7 +62,8 @@ impl SimAccount {
             let is_active_ticket_key = key.purpose() == KeyPurpose::Tickets && key.state() == KeyState::Active;
             is_active_ticket_key && key.region == displayed.qr.region
         });
-        let (retires, after_ms) = (rng.random_bool(0.1), rng.random_range(0..2_500));
+        let retires = rng.random_bool(0.1);
+        let after_ms = rng.random_range(0..2_500);
         if let Some(key) = active_key {
             let operator = self.actor("operator");
             let route = Route::write(options.primary_at);

@@ -12,7 +12,8 @@ use crate::workload::run_state::{Rollout, RunState};
 impl SimAccount {
     /// Opens a ticket with a P-256 key, which the first release could not read from its log.
     pub async fn open_with_gated_key(&self, node: usize) {
-        let (device, request) = (self.clients.p256_device(), request_id(&self.clients.env));
+        let device = self.clients.p256_device();
+        let request = request_id(&self.clients.env);
         let requester = Requester { device: device_info("web", &self.name), location: "somewhere".into() };
         let actor = self.actor("early browser");
         let open = self

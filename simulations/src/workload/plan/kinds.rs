@@ -107,7 +107,8 @@ fn shuffled_nodes(bounds: PlanBounds, rng: &mut StdRng) -> Vec<usize> {
 fn network_fault(fault: Fault, bounds: PlanBounds, rng: &mut StdRng) -> Option<Injection> {
     let nodes = shuffled_nodes(bounds, rng);
     let minority: Vec<usize> = nodes.iter().copied().take(rng.random_range(1..=(bounds.nodes / 2).max(1))).collect();
-    let (a, b) = (*nodes.first()?, *nodes.get(1)?);
+    let a = *nodes.first()?;
+    let b = *nodes.get(1)?;
     let for_ms = rng.random_range(500..12_000);
     let clients = rng.random_bool(0.3);
     Some(match fault {
@@ -200,7 +201,8 @@ fn machine_fault(fault: Fault, victim: usize, bounds: PlanBounds, rng: &mut StdR
         Fault::Pause => Injection::Pause { node, for_ms: rng.random_range(200..8_000) },
         Fault::AimedAtCommand | Fault::AimedAtElection | Fault::AimedAtMembership => {
             let effects = [AimedEffect::Crash, AimedEffect::PowerLoss, AimedEffect::Partition, AimedEffect::Pause];
-            let (effect, down_ms) = (*effects.choose(rng)?, down_ms.min(8_000));
+            let effect = *effects.choose(rng)?;
+            let down_ms = down_ms.min(8_000);
             match fault {
                 Fault::AimedAtCommand => Injection::AimedAtCommand { effect, down_ms },
                 Fault::AimedAtElection => Injection::AimedAtElection { effect, down_ms },

@@ -16,9 +16,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl ScriptRunner<'_> {
     pub(super) async fn migration_step(&self, sim_account: &SimAccount, step: &Step) -> String {
-        let (actor, clients) = (Actor::new("operator of homes"), self.clients);
+        let actor = Actor::new("operator of homes");
+        let clients = self.clients;
         if step.verb == Verb::Move {
-            let (to, request) = (step.home.clone().unwrap_or_default(), request_id(&clients.env));
+            let to = step.home.clone().unwrap_or_default();
+            let request = request_id(&clients.env);
             let route = Route::write(step.through);
             let result =
                 clients.retry(&actor, route, async |caller| caller.move_home(&sim_account.account, &to, request).await);

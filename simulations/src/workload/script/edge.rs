@@ -15,8 +15,11 @@ use crate::workload::clients::account::SimAccount;
 
 impl ScriptRunner<'_> {
     pub(super) async fn edge_step(&mut self, sim_account: &SimAccount, step: &Step) -> String {
-        let (actor, key, session) = (Self::actor(step), Self::key(step), self.session(sim_account, step));
-        let (clients, request) = (self.clients, request_id(&self.clients.env));
+        let actor = Self::actor(step);
+        let key = Self::key(step);
+        let session = self.session(sim_account, step);
+        let clients = self.clients;
+        let request = request_id(&self.clients.env);
         if step.verb == Verb::Renew {
             let member = self.device(sim_account, step);
             let result =

@@ -17,10 +17,14 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 
 impl ScriptRunner<'_> {
     pub(super) async fn handoff_step(&mut self, sim_account: &SimAccount, step: &Step) -> String {
-        let (signer, companion) = (self.signer(sim_account, step), self.device(sim_account, step));
+        let signer = self.signer(sim_account, step);
+        let companion = self.device(sim_account, step);
         let attempt = self.handoff_attempts.get(&Self::key(step)).copied().unwrap_or_default();
-        let (actor, route, request) = (Self::actor(step), Route::write(step.through), request_id(&self.clients.env));
-        let (target, chunks) = ((&companion.session, attempt), u32::try_from(step.times).unwrap_or(u32::MAX));
+        let actor = Self::actor(step);
+        let route = Route::write(step.through);
+        let request = request_id(&self.clients.env);
+        let target = (&companion.session, attempt);
+        let chunks = u32::try_from(step.times).unwrap_or(u32::MAX);
         let reply = match step.verb {
             Verb::WatchHandoff => return self.watch_handoff(&companion, step).await,
             Verb::Heartbeat => {
@@ -64,7 +68,8 @@ impl ScriptRunner<'_> {
         let actor = format!("{}/heartbeats of {}", step.account, side.session);
         let sent = if side.session == companion.session { 0 } else { u32::try_from(step.times).unwrap_or(u32::MAX) };
         loop {
-            let (caller, request) = (self.clients.recording(step.through, &actor), request_id(&self.clients.env));
+            let caller = self.clients.recording(step.through, &actor);
+            let request = request_id(&self.clients.env);
             let reply = caller.handoff_heartbeat(side, (&companion.session, attempt), sent, request).await;
             if Instant::now() + HEARTBEAT_INTERVAL > until {
                 return match reply {
@@ -79,10 +84,12 @@ impl ScriptRunner<'_> {
     /// Returns the first status. With a duration, waits that long for an expected one.
     async fn watch_handoff(&self, companion: &LinkedDevice, step: &Step) -> String {
         let actor = format!("{}/{} watches", step.account, step.companion);
-        let (caller, request) = (self.clients.recording(step.through, &actor), request_id(&self.clients.env));
+        let caller = self.clients.recording(step.through, &actor);
+        let request = request_id(&self.clients.env);
         let mut watch = HandoffWatcher::new(caller, companion, &companion.session, request);
         let patience = if step.for_ms > 0 { Duration::from_millis(step.for_ms) } else { WATCH_TIMEOUT };
-        let (deadline, mut last) = (Instant::now() + patience, "NO_ANSWER".to_owned());
+        let deadline = Instant::now() + patience;
+        let mut last = "NO_ANSWER".to_owned();
         while let Ok(received) = timeout_at(deadline, watch.next()).await {
             match received {
                 Ok(Some(status)) => last = result(&status),

@@ -16,9 +16,12 @@ use crate::workload::clients::account::SimAccount;
 
 impl ScriptRunner<'_> {
     pub(super) async fn manage_step(&mut self, sim_account: &SimAccount, step: &Step) -> String {
-        let (actor, signer, key) = (Self::actor(step), self.signer(sim_account, step), Self::key(step));
+        let actor = Self::actor(step);
+        let signer = self.signer(sim_account, step);
+        let key = Self::key(step);
         let route = Route { is_pinned: step.is_pinned, ..Route::write(step.through) };
-        let (request, clients) = (request_id(&self.clients.env), self.clients);
+        let request = request_id(&self.clients.env);
+        let clients = self.clients;
         match step.verb {
             Verb::Unlink => {
                 let target = self.session(sim_account, step);
@@ -70,8 +73,10 @@ impl ScriptRunner<'_> {
     /// Runs the idle sweep on a session, retrying while its shard does not respond. No session reaches the 45-day idle
     /// limit in a run, so the sweep is not recorded, and any session that it ends counts as wrongly signed out.
     async fn sweep(&self, sim_account: &SimAccount, step: &Step) -> String {
-        let (actor, route) = (Self::actor(step), Route::write(step.through));
-        let (account, session) = (raw(sim_account.account.as_bytes()), raw(self.session(sim_account, step).as_bytes()));
+        let actor = Self::actor(step);
+        let route = Route::write(step.through);
+        let account = raw(sim_account.account.as_bytes());
+        let session = raw(self.session(sim_account, step).as_bytes());
         let named = NamedSession { account, session };
         for _ in 0..MAX_ATTEMPTS {
             let sweeping = async |caller: RecordingClient<'_>| caller.client.sweep_sessions(vec![named.clone()]).await;
@@ -94,8 +99,12 @@ impl ScriptRunner<'_> {
     }
 
     async fn change_device(&mut self, sim_account: &SimAccount, step: &Step) -> String {
-        let (actor, signer, key) = (Self::actor(step), self.signer(sim_account, step), Self::key(step));
-        let (route, request, clients) = (Route::write(step.through), request_id(&self.clients.env), self.clients);
+        let actor = Self::actor(step);
+        let signer = self.signer(sim_account, step);
+        let key = Self::key(step);
+        let route = Route::write(step.through);
+        let request = request_id(&self.clients.env);
+        let clients = self.clients;
         let device = clients.device();
         if step.verb == Verb::RotateKey {
             let member = self.device(sim_account, step);

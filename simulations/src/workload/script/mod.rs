@@ -73,7 +73,8 @@ pub async fn run(clients: &Arc<Clients>, spec: &WorkloadSpec) {
     };
     for (number, step) in spec.script.iter().enumerate() {
         let observed = runner.step(step).await;
-        let (verb, subject) = (step.verb, format!("{}/{}", step.account, step.companion));
+        let verb = step.verb;
+        let subject = format!("{}/{}", step.account, step.companion);
         trace::line(format_args!("step {}: {verb:?} {subject}: {observed}", number + 1));
         if !step.expect.contains(&observed) {
             let text = format!(
@@ -178,9 +179,11 @@ impl ScriptRunner<'_> {
     async fn register(&mut self, step: &Step) -> String {
         if self.accounts.contains_key(&step.account) {
             // A second device tries to register the same account.
-            let (actor, device) = (Actor::new(format!("{}/another phone", step.account)), self.clients.device());
+            let actor = Actor::new(format!("{}/another phone", step.account));
+            let device = self.clients.device();
             let Some(account) = AccountId::new(step.account.as_bytes()) else { return "INVALID_REQUEST".into() };
-            let (request, info) = (request_id(&self.clients.env), device_info("phone", "another"));
+            let request = request_id(&self.clients.env);
+            let info = device_info("phone", "another");
             let result = self.clients.retry(&actor, Route::write(step.through), async |caller| {
                 caller.register(&device, &account, (&info, ""), request).await
             });
@@ -200,7 +203,8 @@ impl ScriptRunner<'_> {
     }
 
     async fn pairing_step(&mut self, sim_account: &Arc<SimAccount>, step: &Step) -> String {
-        let (key, actor) = (Self::key(step), Self::actor(step));
+        let key = Self::key(step);
+        let actor = Self::actor(step);
         match step.verb {
             Verb::Open => match self.open(sim_account, step).await {
                 Some(displayed) => {
@@ -253,14 +257,16 @@ impl ScriptRunner<'_> {
             None => self.tickets.get(&key),
         };
         let Some(displayed) = displayed.cloned() else { return "NO_SUCH_TICKET".into() };
-        let (signer, request) = (self.signer(sim_account, step), request_id(&self.clients.env));
+        let signer = self.signer(sim_account, step);
+        let request = request_id(&self.clients.env);
         let result = self.clients.retry(actor, Route::write(step.through), async |caller| {
             caller.scan(&signer, (&displayed.ticket, &displayed.qr.reference), request).await
         });
         let result = result.await;
         if let Reply::Ok((member, _)) = &result {
             sim_account.observe_epoch(member.auth_epoch);
-            let (subject, options) = ((displayed.ticket, displayed.qr.device_key), self.link_options(step));
+            let subject = (displayed.ticket, displayed.qr.device_key);
+            let options = self.link_options(step);
             let approval = self.clients.approval(member, subject, &options);
             self.approvals.insert(key, (approval, member.clone()));
         }
@@ -268,7 +274,8 @@ impl ScriptRunner<'_> {
     }
 
     async fn approve(&mut self, sim_account: &SimAccount, step: &Step) -> String {
-        let (actor, options) = (&Self::actor(step), &self.link_options(step));
+        let actor = &Self::actor(step);
+        let options = &self.link_options(step);
         let key = Self::key(step);
         let (Some(displayed), Some((_, signer))) = (self.tickets.get(&key).cloned(), self.approvals.get(&key).cloned())
         else {
@@ -293,7 +300,8 @@ impl ScriptRunner<'_> {
     }
 
     async fn link_by_code(&mut self, sim_account: &SimAccount, step: &Step) -> String {
-        let (actor, options) = (&Self::actor(step), &self.link_options(step));
+        let actor = &Self::actor(step);
+        let options = &self.link_options(step);
         let Some(displayed) = sim_account.open_code(step.at).await else { return "NO_ANSWER".into() };
         for position in 0..step.times {
             sim_account.type_code(actor, (&wrong_code(&displayed.code, position % 8), true), step.through).await;
@@ -334,7 +342,8 @@ impl ScriptRunner<'_> {
         let request = request_id(&self.clients.env);
         match step.verb {
             Verb::Deny => {
-                let (signer, actor) = (self.signer(sim_account, step), Self::actor(step));
+                let signer = self.signer(sim_account, step);
+                let actor = Self::actor(step);
                 let result = self.clients.retry(&actor, Route::write(step.through), async |caller| {
                     caller.deny(&signer, &displayed.ticket, request).await
                 });
@@ -352,7 +361,9 @@ impl ScriptRunner<'_> {
     }
 
     async fn query_step(&self, sim_account: &SimAccount, step: &Step) -> String {
-        let (actor, session, route) = (Self::actor(step), self.session(sim_account, step), Route::read(step.through));
+        let actor = Self::actor(step);
+        let session = self.session(sim_account, step);
+        let route = Route::read(step.through);
         match step.verb {
             Verb::Validate => self.validate(sim_account, (&actor, session), step).await,
             Verb::List => {

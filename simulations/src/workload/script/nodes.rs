@@ -40,14 +40,16 @@ impl ScriptRunner<'_> {
                 return left;
             }
             Verb::VoteAtHome => {
-                let (actor, region) = (operator(), step.home.as_deref().unwrap_or_default());
+                let actor = operator();
+                let region = step.home.as_deref().unwrap_or_default();
                 let result = self.clients.retry(&actor, Route::read(step.through), async |caller| {
                     caller.client.set_region_policy(region, Survival::Zone, VOTERS_DEFAULT.into()).await
                 });
                 return status(result.await);
             }
             Verb::ClusterVersion => {
-                let (actor, route) = (operator(), Route::read(step.through));
+                let actor = operator();
+                let route = Route::read(step.through);
                 let result = self.clients.retry(&actor, route, async |caller| caller.client.cluster_status().await);
                 return outcome(result.await, |status| status.cluster_version.to_string());
             }
@@ -55,7 +57,8 @@ impl ScriptRunner<'_> {
             Verb::Decommission => NodeState::Leaving,
             _ => NodeState::Active,
         };
-        let (actor, name) = (operator(), self.name(step.at));
+        let actor = operator();
+        let name = self.name(step.at);
         let result = self
             .clients
             .retry(&actor, Route::read(step.through), async |caller| caller.client.set_node_state(name, state).await);
@@ -73,7 +76,8 @@ impl ScriptRunner<'_> {
     /// Polls the topology. Returns `ok` once the condition holds, or `NOT_YET` on timeout.
     async fn wait_for_topology(&self, step: &Step, condition: impl AsyncFn(&GetTopologyReply) -> bool) -> String {
         let timeout = if step.for_ms > 0 { Duration::from_millis(step.for_ms) } else { DEFAULT_TIMEOUT };
-        let (actor, deadline) = (operator(), Instant::now() + timeout);
+        let actor = operator();
+        let deadline = Instant::now() + timeout;
         while Instant::now() < deadline {
             let result =
                 self.clients.retry(&actor, Route::read(step.through), async |caller| caller.client.topology().await);

@@ -30,7 +30,9 @@ pub(super) struct AssignmentChanges {
 impl World {
     /// Runs at every poll.
     pub(super) fn track_placement_conditions(&mut self) {
-        let (now, registry, known) = (self.elapsed(), self.registry(), &self.checks.assignment_changes);
+        let now = self.elapsed();
+        let registry = self.registry();
+        let known = &self.checks.assignment_changes;
         let has_changed = (&registry.nodes, &registry.policies, &registry.replica_policies, &registry.placed)
             != (&known.goals.0.nodes, &known.goals.0.policies, &known.goals.0.replica_policies, &known.goals.0.placed);
         let goals = has_changed.then(|| (registry.clone(), now));
@@ -97,7 +99,8 @@ impl World {
             (by_home.map(|count| count.pow(2)).sum::<usize>(), total.map(|count| count.pow(2)).sum::<usize>())
         };
         let moved = before.iter().filter(|(shard, previous)| tally(previous.nodes()) != tally(after[shard].nodes()));
-        let (mut moved, (from, to)) = (moved.peekable(), (squares(before), squares(after)));
+        let mut moved = moved.peekable();
+        let (from, to) = (squares(before), squares(after));
         let is_healthy = self.calm_for(Duration::ZERO) > KNOWN_WITHIN;
         (is_healthy && to >= from && moved.peek().is_some() && moved.all(is_balancing))
             .then(|| format!("and the sums of squared replica counts from {from:?} to {to:?}"))
@@ -121,7 +124,9 @@ impl World {
     }
 
     fn broken_rule(&self, shard: ShardId, previous: &Assignment, next: &Assignment) -> Option<String> {
-        let (registry, home, known) = (self.registry(), self.map.home(shard), &self.checks.assignment_changes);
+        let registry = self.registry();
+        let home = self.map.home(shard);
+        let known = &self.checks.assignment_changes;
         let index = |name: &String| self.nodes.iter().position(|node| node.name == *name);
         for name in next.nodes().filter(|name| !previous.has(name)) {
             let region = registry.nodes.get(name).map(|record| record.node.site.region);

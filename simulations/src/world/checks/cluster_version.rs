@@ -68,7 +68,8 @@ impl World {
         self.check_log_format();
         let (version, place) = self.highest_version();
         for node in self.members() {
-            let (name, supported) = (self.setup.name(node), self.nodes[node].build(&self.setup).supports);
+            let name = self.setup.name(node);
+            let supported = self.nodes[node].build(&self.setup).supports;
             let has_left = self.checks.versions.registry.nodes.get(&name).is_some_and(|it| it.state == NodeState::Gone);
             if supported < version && !has_left {
                 let text = format!("{place} has cluster version {version}, but {name} supports only {supported}");
@@ -121,7 +122,8 @@ impl World {
             self.report("cluster_version", text);
         }
         let Some((applied, registry)) = self.stored_registry(node) else { return };
-        let (versions, version) = (&mut self.checks.versions, registry.cluster_version);
+        let versions = &mut self.checks.versions;
+        let version = registry.cluster_version;
         let first = versions.reached_at.entry(version).or_insert(applied);
         *first = applied.min(*first);
         let has_fallen = versions.reached_at.iter().any(|(other, at)| *other > version && *at <= applied);
@@ -137,7 +139,8 @@ impl World {
 
     /// The registry on the node's disk, and the applied index of its shard.
     fn stored_registry(&self, node: usize) -> Option<(u64, Registry)> {
-        let (disk, shard) = (self.disk(node)?, self.map.metadata_shard()?);
+        let disk = self.disk(node)?;
+        let shard = self.map.metadata_shard()?;
         let (generation, applied) = position(disk.as_ref(), shard)?;
         match StateView::new(disk.as_ref(), shard, generation).get(&Key::Registry).ok()?? {
             Record::Registry(registry) => Some((applied, registry)),

@@ -25,7 +25,8 @@ impl World {
         replicas.retain(|replica| !self.is_corrupt(replica.node, replica.shard));
         replicas.sort_by_key(|replica| replica.log_index);
         let nodes: BTreeMap<ShardId, usize> = replicas.iter().map(|replica| (replica.shard, replica.node)).collect();
-        let (mut entries, mut accounts) = (BTreeSet::new(), BTreeSet::new());
+        let mut entries = BTreeSet::new();
+        let mut accounts = BTreeSet::new();
         for (shard, _) in self.map.shards() {
             let (_, pairs) = state(&self.nodes[*nodes.get(&shard)?], shard)?;
             for (key, _) in pairs {

@@ -52,7 +52,8 @@ impl EarlyElections {
 
 impl World {
     pub(super) fn check_early_elections(&mut self) {
-        let (nodes, now) = (self.setup.nodes, self.elapsed());
+        let nodes = self.setup.nodes;
+        let now = self.elapsed();
         for injection in self.active_faults.values() {
             self.checks.early_elections.on_fault(injection, nodes, now);
         }

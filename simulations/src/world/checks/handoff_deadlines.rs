@@ -66,7 +66,8 @@ impl World {
         let disk = self.disk(node)?;
         let view = StateView::new(disk.as_ref(), shard, generation);
         let header = Shard::of(&view).ok()?;
-        let (mut handoffs, mut timers) = (Vec::new(), BTreeMap::<_, Vec<u64>>::new());
+        let mut handoffs = Vec::new();
+        let mut timers = BTreeMap::<_, Vec<u64>>::new();
         for (key, value) in &pairs {
             match keys::parse_state(key).ok()?.2 {
                 Key::Timer(at_ms, Timer::Handoff(account, companion)) => {

@@ -59,7 +59,8 @@ impl World {
             return None;
         }
         self.judges(RULE, false);
-        let (owned, (_, pairs)) = (own.slots(shard), state(&self.nodes[node], shard)?);
+        let owned = own.slots(shard);
+        let (_, pairs) = state(&self.nodes[node], shard)?;
         pairs.iter().find_map(|(key, _)| match keys::parse_state(key).ok()?.2 {
             Key::Account(id) | Key::Directory(id) if !owned.contains(id.slot()) => Some(id),
             _ => None,

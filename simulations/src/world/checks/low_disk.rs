@@ -32,7 +32,8 @@ impl World {
                 let since = before.get(&status.shard).copied().unwrap_or(self.elapsed());
                 self.checks.low_disk.0.insert(status.shard, since);
                 if self.is_overdue("low_disk_leader", since, HANDOVER_TIMEOUT) {
-                    let (shard, successor) = (status.shard, self.setup.name(successor));
+                    let shard = status.shard;
+                    let successor = self.setup.name(successor);
                     let text = format!("{name} is low on disk but still leads shard {shard}; {successor} has room");
                     self.report("low_disk_leader", text);
                 }

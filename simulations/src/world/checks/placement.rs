@@ -121,7 +121,8 @@ impl World {
     }
 
     fn track_shards(&mut self) {
-        let (now, before) = (self.elapsed(), self.checks.placement.map.replace(self.map.clone()));
+        let now = self.elapsed();
+        let before = self.checks.placement.map.replace(self.map.clone());
         self.checks.placement.has_aborted |= before.is_some_and(|before| self.map.has_aborted_since(&before));
         for (shard, home) in self.map.shards() {
             let term = self.leader(shard).map_or(0, |(_, term)| term);
@@ -164,7 +165,8 @@ impl World {
 
     /// What the change of a shard's assignment has reached.
     fn milestones(&self, shard: ShardId, previous: &Assignment, next: &Assignment) -> Vec<Milestone> {
-        let (registry, home) = (self.registry(), self.map.home(shard));
+        let registry = self.registry();
+        let home = self.map.home(shard);
         let has_copied = |name: &String| next.has(name) && !next.joining.contains(name);
         let is_replaced = |node: &usize| {
             let name = &self.nodes[*node].name;

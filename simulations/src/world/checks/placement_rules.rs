@@ -21,7 +21,8 @@ impl World {
     }
 
     fn check_placement(&self) -> Verdict {
-        let (registry, shards) = (self.registry(), self.map.hosted());
+        let registry = self.registry();
+        let shards = self.map.hosted();
         if let Some(shard) = registry.assignments.keys().find(|shard| shards.iter().all(|(id, _)| id != *shard)) {
             return Err(format!("shard {shard} is removed but has an assignment"));
         }
@@ -69,11 +70,14 @@ impl World {
     /// The voters span regions unless a policy or an operator says otherwise. The leader is active, and in the home
     /// region if an active voter is there. This holds with and without an assignment.
     fn check_voters_and_leader(&self, shard: ShardId, home: Home) -> Verdict {
-        let (registry, stored) = (self.registry(), self.committed_membership(shard).unwrap_or_default());
-        let (nodes, membership) = (eligible(registry, home), stored.membership());
+        let registry = self.registry();
+        let stored = self.committed_membership(shard).unwrap_or_default();
+        let nodes = eligible(registry, home);
+        let membership = stored.membership();
         let voters = membership.voter_ids().filter_map(|id| Some(&membership.get_node(&id)?.name));
         let voters: BTreeMap<_, _> = voters.filter_map(|name| Some((name, *nodes.get(name)?))).collect();
-        let (sites, all): (Vec<_>, Vec<_>) = (voters.values().copied().collect(), nodes.values().copied().collect());
+        let sites: Vec<_> = voters.values().copied().collect();
+        let all: Vec<_> = nodes.values().copied().collect();
         let is_spread = regions(&sites).len() == regions(&all).len().min(sites.len());
         if !is_spread && registry.policy(home).survives == Survival::Region && !registry.placed.contains_key(&shard) {
             return Err(format!("has its voters in too few regions: {:?}", voters.keys()));
@@ -93,7 +97,8 @@ impl World {
     fn check_directory_shards(&self) -> Verdict {
         let nodes = eligible(self.registry(), None).len();
         let owners = self.map.directory_shards().filter(|(id, slots)| !slots.is_empty() && !self.map.is_metadata(*id));
-        let (shards, is_paused) = (owners.count(), self.survivor.is_some() || self.checks.placement.has_aborted);
+        let shards = owners.count();
+        let is_paused = self.survivor.is_some() || self.checks.placement.has_aborted;
         if nodes > 3 && self.registry().is_partial() && !is_paused && shards < nodes.div_ceil(3) {
             return Err(format!("{nodes} nodes have only {shards} directory shards"));
         }
@@ -102,14 +107,16 @@ impl World {
 
     /// The shard's members are the replicas of its nodes, and no other disk has any record of it.
     fn check_replicas(&self, shard: ShardId) -> Verdict {
-        let (nodes, stored) = (self.assigned_nodes(shard), self.committed_membership(shard).unwrap_or_default());
+        let nodes = self.assigned_nodes(shard);
+        let stored = self.committed_membership(shard).unwrap_or_default();
         let members: BTreeSet<_> = stored.membership().nodes().map(|(id, it)| (&it.name, Some(*id))).collect();
         let replicas = nodes.iter().map(|node| (&self.nodes[*node].name, self.replica_id(*node, shard)));
         let replicas: BTreeSet<_> = replicas.collect();
         if members != replicas {
             return Err(format!("has the members {members:?} instead of {replicas:?}"));
         }
-        let (from, to) = (shard.0.to_be_bytes(), (shard.0 + 1).to_be_bytes());
+        let from = shard.0.to_be_bytes();
+        let to = (shard.0 + 1).to_be_bytes();
         for sim_node in self.member_nodes().filter(|sim_node| !nodes.contains(&sim_node.index)) {
             let has_records = |column| sim_node.disk().scan(column, &from, &to, 1).is_ok_and(|found| !found.is_empty());
             if Column::ALL.into_iter().any(has_records) {
@@ -129,12 +136,15 @@ pub(super) fn eligible(registry: &Registry, home: Home) -> BTreeMap<&String, &Si
 
 /// The assignment has the voters and learners that the region's policies ask for, in as many failure domains as it can.
 pub(super) fn check_policy(registry: &Registry, shard: ShardId, home: Home, assignment: &Assignment) -> Verdict {
-    let (nodes, policy) = (eligible(registry, home), registry.policy(home));
+    let nodes = eligible(registry, home);
+    let policy = registry.policy(home);
     if let Some(name) = assignment.nodes().find(|name| !nodes.contains_key(name)) {
         return Err(format!("is assigned to {name}, which is not active or is outside its confined region"));
     }
     let sites = |names: &[String]| names.iter().map(|name| nodes[name]).collect::<Vec<&Site>>();
-    let (voters, learners, all) = (sites(&assignment.voters), sites(&assignment.learners), nodes.values().copied());
+    let voters = sites(&assignment.voters);
+    let learners = sites(&assignment.learners);
+    let all = nodes.values().copied();
     let all: Vec<&Site> = all.collect();
     let has_learners = match registry.replica_policy(home).learners {
         Some(count) => learners.len() == usize::from(count).min(all.len() - voters.len()),
@@ -177,11 +187,13 @@ fn check_balance(registry: &Registry, home: Home, assignments: &[&Assignment]) -
     let pairs = nodes.iter().flat_map(|from| nodes.iter().map(move |to| (from, to)));
     for ((from, from_site), (to, to_site)) in pairs.filter(|(from, to)| from.1.region == to.1.region) {
         let is_free = |assignment: &Assignment| assignment.nodes().all(|name| nodes[name] != *to_site);
-        let (busy, idle) = (stored(from), stored(to).len());
+        let busy = stored(from);
+        let idle = stored(to).len();
         if busy.len() > idle + 1 && (from_site == to_site || busy.iter().any(|it| is_free(it))) {
             return Err(format!("{from} stores {} shards of home {home:?}, but {to} only {idle}", busy.len()));
         }
-        let (busy, idle) = (led(from), led(to).len());
+        let busy = led(from);
+        let idle = led(to).len();
         if busy.len() > idle + 1 && busy.iter().any(|it| it.voters.contains(to) && !it.is_leader_pinned) {
             return Err(format!("{from} leads {} shards of home {home:?}, but {to} only {idle}", busy.len()));
         }

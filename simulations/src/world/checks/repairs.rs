@@ -87,7 +87,8 @@ impl World {
         self.impaired.extend(self.members.get(&node));
         let since = since.unwrap_or(self.elapsed());
         if self.is_overdue("divergence_undetected", since, DIVERGENCE_TIMEOUT) {
-            let (name, seconds) = (self.setup.name(node), DIVERGENCE_TIMEOUT.as_secs());
+            let name = self.setup.name(node);
+            let seconds = DIVERGENCE_TIMEOUT.as_secs();
             let text = format!("{name} lost a record of shard {shard}; the replicas still differ after {seconds} s");
             self.report("divergence_undetected", text);
         }

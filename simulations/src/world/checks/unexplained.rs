@@ -84,7 +84,8 @@ impl World {
     }
 
     fn check_rebuilds(&mut self, node: usize) {
-        let (disk, own_map) = (self.nodes[node].disk(), self.replicas(node).map(|replicas| replicas.map()));
+        let disk = self.nodes[node].disk();
+        let own_map = self.replicas(node).map(|replicas| replicas.map());
         for (shard, _) in self.map.hosted() {
             let id = disk.durable(|durable| read_replica_id(durable, shard));
             if let Some(id) = id {
@@ -108,7 +109,8 @@ impl World {
             let is_removed = own_map.as_ref().is_some_and(|map| map.hosted().iter().all(|(id, _)| *id != shard));
             if !failures.damaged.contains(&before) && !is_removed {
                 let cause = failures.running.get(&(node, shard)).and_then(|running| running.health.corruption());
-                let (name, cause) = (self.setup.name(node), cause.unwrap_or("see --trace"));
+                let name = self.setup.name(node);
+                let cause = cause.unwrap_or("see --trace");
                 let text = format!("{name} discarded its replica of shard {shard}, which no fault damaged: {cause}");
                 self.report("unexplained_rebuild", text);
             }
@@ -137,7 +139,8 @@ impl World {
             let corruption = stopped.health.corruption();
             let is_deleted = failures.surplus.contains(&stopped.id);
             if corruption.is_some() || !(has_disk_errors || is_deleted || self.is_surplus(shard, stopped.id)) {
-                let (name, cause) = (self.setup.name(node), corruption.unwrap_or("see --trace"));
+                let name = self.setup.name(node);
+                let cause = corruption.unwrap_or("see --trace");
                 let text = format!("the replica of shard {shard} on {name} stopped without a fault: {cause}");
                 self.report("unexplained_stop", text);
             }
@@ -146,7 +149,9 @@ impl World {
 
     /// Whether an injected fault has recently failed a read or write of the node.
     fn has_disk_errors(&mut self, node: usize) -> bool {
-        let (sim_node, now, is_paused) = (&self.nodes[node], self.elapsed(), self.is_paused(node));
+        let sim_node = &self.nodes[node];
+        let now = self.elapsed();
+        let is_paused = self.is_paused(node);
         let faults = sim_node.disk().faults();
         let errors = sim_node.read_faults.failed() + faults.syncs_failed + faults.commits_refused;
         let (known, until) = self.checks.failures.disk_errors.entry(node).or_default();

@@ -283,7 +283,8 @@ impl Throttle {
 
 impl std::fmt::Display for Throttle {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (scope, delay_ms) = (self.scope.as_deref().unwrap_or("none"), self.retry_after_ms.unwrap_or(0));
+        let scope = self.scope.as_deref().unwrap_or("none");
+        let delay_ms = self.retry_after_ms.unwrap_or(0);
         write!(f, "{} with scope {scope} and a delay of {delay_ms} ms", self.reason)
     }
 }
@@ -364,7 +365,9 @@ mod tests {
 
     #[test]
     fn gateway_operations_round_trip() {
-        let (account, session, token) = ("a".into(), "s".into(), "t".into());
+        let account = "a".into();
+        let session = "s".into();
+        let token = "t".into();
         assert_round_trip(
             Body::Call(Operation::Check { account, session, token }),
             r#""kind":"call","op":"check","account":"a","session":"s","token":"t""#,

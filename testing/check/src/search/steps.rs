@@ -184,7 +184,8 @@ impl<'a> Step<'a> {
         let is_exact = op.answer().is_some() || self.done.is_none();
         self.effect = match (self.effect.clone(), effect) {
             (Effect::AddCompanion(known, ends), Effect::AddCompanion(reported, others)) => {
-                let (is_watch, is_first) = (matches!(op.op, Operation::WatchLinked { .. }), self.call == Position::MAX);
+                let is_watch = matches!(op.op, Operation::WatchLinked { .. });
+                let is_first = self.call == Position::MAX;
                 let is_answer = op.answer().is_some() && !is_watch;
                 self.is_ambiguous |= !is_watch && !is_first && ends != others;
                 self.is_answered |= is_answer;

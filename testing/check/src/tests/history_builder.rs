@@ -56,7 +56,8 @@ impl HistoryBuilder {
     pub(crate) fn ret(&mut self, id: u64, outcome: Outcome) {
         let called = self.events.iter().find(|event| event.id == id && matches!(event.body, Body::Call(_)));
         let Some(Event { client, body: Body::Call(op), .. }) = called else { panic!("no call {id}") };
-        let (client, op) = (client.clone(), op.name().to_owned());
+        let client = client.clone();
+        let op = op.name().to_owned();
         self.push(id, &client, Body::Return { op, outcome });
     }
 
@@ -79,7 +80,8 @@ impl HistoryBuilder {
 
     /// Has `node` issue a ticket under a policy, to the device key `k-TICKET`.
     pub(crate) fn open_under(&mut self, node: &str, ticket: &str, policy_version: u64) {
-        let (node, policy_version) = (Some(node.into()), Some(policy_version));
+        let node = Some(node.into());
+        let policy_version = Some(policy_version);
         let answer = Answer { ticket: Some(ticket.into()), node, policy_version, ..Answer::default() };
         self.ok("web", Operation::Open { device_key: format!("k-{ticket}") }, answer);
     }
@@ -149,7 +151,8 @@ impl HistoryBuilder {
     }
 
     pub(crate) fn validate(&mut self, session: &str, verdict: Verdict, version: u64, ended_by: Option<&str>) -> u64 {
-        let (account, level) = ("a".into(), Level::Linearizable);
+        let account = "a".into();
+        let level = Level::Linearizable;
         let op = Operation::Validate { account, session: session.into(), level, token: None };
         let tombstones = ended_by.map(|command| Self::tombstone(session, command, version)).into_iter().collect();
         let answer = Answer { verdict: Some(verdict), set_version: Some(version), tombstones, ..Answer::default() };
@@ -164,7 +167,8 @@ impl HistoryBuilder {
 
     /// Records gateway `edge`'s local verdict on the token `t-SESSION`.
     pub(crate) fn check(&mut self, session: &str, verdict: Verdict, problem: &str) -> u64 {
-        let (account, token) = ("a".into(), format!("t-{session}"));
+        let account = "a".into();
+        let token = format!("t-{session}");
         let op = Operation::Check { account, session: session.into(), token };
         let problem = Some(problem.to_owned()).filter(|problem| !problem.is_empty());
         self.ok("edge", op, Answer { verdict: Some(verdict), problem, ..Answer::default() })

@@ -105,7 +105,9 @@ mod tests {
     use crate::timeline::Timeline;
 
     fn replace_primary(keep_companions: bool, ends: Option<Vec<String>>) -> Operation {
-        let (account, device_key, request) = ("a".into(), "k9".into(), "r9".into());
+        let account = "a".into();
+        let device_key = "k9".into();
+        let request = "r9".into();
         Operation::ReplacePrimary { account, device_key, keep_companions, request, ends }
     }
 
@@ -168,7 +170,8 @@ mod tests {
         let mut history = HistoryBuilder::base();
         history.call("operator", Operation::Lock { account: "a".into(), request: "r9".into() });
         assert_eq!(named(&history), Vec::<&str>::new());
-        let (account, session) = ("a".into(), "s2".into());
+        let account = "a".into();
+        let session = "s2".into();
         history.call("web2", Operation::RotateKey { account, session, device_key: "k9".into(), request: "r8".into() });
         assert_eq!(named(&history), Vec::<&str>::new());
     }

@@ -28,7 +28,9 @@ pub(crate) fn healthy_periods(timeline: &Timeline<'_>) -> Vec<HealthyPeriod> {
         let open = healthy.last_mut().filter(|last| last.until == Position::MAX);
         match (note, open) {
             (Note::Step { name, .. }, None) if name == SERVE => {
-                let (from, from_us, until_us) = (*position, *at_us, timeline.end_us);
+                let from = *position;
+                let from_us = *at_us;
+                let until_us = timeline.end_us;
                 healthy.push(HealthyPeriod { from, from_us, until: Position::MAX, until_us });
             }
             (Note::Fault { .. } | Note::Kill { .. } | Note::Freeze { .. }, Some(last)) => {

@@ -54,7 +54,8 @@ pub(crate) fn first_opens<'t>(timeline: &'t Timeline<'t>, views: &[LinkingView<'
         }
     }
     let issued = |op: &'t Op<'t>| {
-        let (answer, done) = (op.answer()?, op.done?);
+        let answer = op.answer()?;
+        let done = op.done?;
         let of_node = |view: &&LinkingView<'_>| Some(view.node) == answer.node.as_deref() && view.from < op.call;
         let view = views.iter().rfind(of_node).filter(|view| done < view.process_end).copied();
         Some(FirstOpen { op, ticket: answer.ticket.as_deref()?, policy_version: answer.policy_version?, view })

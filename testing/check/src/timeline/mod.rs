@@ -161,8 +161,11 @@ impl<'a> Timeline<'a> {
         }
         let commands = Commands::new(&operations);
         let (views, gaps) = watch_views::replay(&operations);
-        let (origins, accounts) = (BTreeMap::new(), BTreeMap::new());
-        let (end_us, losses, counts) = (last_us, RecoveryLosses::default(), RefCell::default());
+        let origins = BTreeMap::new();
+        let accounts = BTreeMap::new();
+        let end_us = last_us;
+        let losses = RecoveryLosses::default();
+        let counts = RefCell::default();
         let mut timeline = Self { operations, notes, origins, accounts, gaps, end_us, views, commands, losses, counts };
         timeline.find_accounts();
         timeline.find_origins();

@@ -70,7 +70,8 @@ impl Watcher {
     }
 
     fn apply(&mut self, step: &WatchEvent) -> Result<(), String> {
-        let (previous, version) = (self.version, step.set_version());
+        let previous = self.version;
+        let version = step.set_version();
         // A resumed watch may repeat the deletion.
         if self.is_deleted && matches!(step, WatchEvent::Deleted { .. }) && version == previous {
             return Ok(());

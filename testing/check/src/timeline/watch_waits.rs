@@ -64,7 +64,8 @@ impl Wait<'_> {
 /// The sum of all nodes' pauses between two times.
 fn paused_us(timeline: &Timeline<'_>, from_us: u64, until_us: u64) -> u64 {
     let overlap_us = |began_us: u64, ended_us: u64| ended_us.min(until_us).saturating_sub(began_us.max(from_us));
-    let (mut sum_us, mut paused_since) = (0, BTreeMap::new());
+    let mut sum_us = 0;
+    let mut paused_since = BTreeMap::new();
     for (at_us, _, note) in &timeline.notes {
         match note {
             Note::Freeze { node } => _ = paused_since.insert(node, *at_us),

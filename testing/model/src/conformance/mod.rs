@@ -125,11 +125,14 @@ impl Conformance {
             notices.map_err(|text| Mismatch { subject: None, text }.after(at, &entry.commands))?;
         }
 
-        let (mut start, mut last, mut sign_outs) = (0, None, Vec::new());
+        let mut start = 0;
+        let mut last = None;
+        let mut sign_outs = Vec::new();
         let mut events = EntryEvents::default();
         for result in results {
             let result: ApplyResult = result.map_err(|error| Mismatch { subject: None, text: error.to_string() })?;
-            let (part, mut subjects) = (start..result.replies.len(), BTreeSet::new());
+            let part = start..result.replies.len();
+            let mut subjects = BTreeSet::new();
             events.found = event_batches(&result.changes).flat_map(|batch| batch.events.clone()).collect();
             for position in part.clone() {
                 subjects.extend(abstraction::named_by(&entry.commands[position].command));

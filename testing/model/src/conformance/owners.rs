@@ -86,9 +86,12 @@ impl Conformance {
     }
 
     pub(super) fn compare(&mut self, at: Position, subject: &Subject, is_after_move: bool) -> Result<(), String> {
-        let (mut expected, found) = (State::of(&self.model, subject), self.read(at.shard, subject));
+        let mut expected = State::of(&self.model, subject);
+        let found = self.read(at.shard, subject);
         let RealShard { region, memory } = &self.shards[&at.shard];
-        let (region, here, now_ms) = (*region, access(memory, subject), self.now_ms(at.shard));
+        let region = *region;
+        let here = access(memory, subject);
+        let now_ms = self.now_ms(at.shard);
         let owner = self.owners.get(subject).copied().filter(|owner| *owner == at.shard || expected.exists());
         match (owner, here) {
             (Some(owner), Access::None | Access::Fenced | Access::Read) if owner == at.shard => {
@@ -158,7 +161,8 @@ impl Conformance {
 
     /// The specification has no index of typed codes, but a split or merge must take it along (I32).
     fn check_codes_moved(&self, subject: &Subject, from: ShardId, to: ShardId) -> Result<(), String> {
-        let (source, destination) = (&self.shards[&from], &self.shards[&to]);
+        let source = &self.shards[&from];
+        let destination = &self.shards[&to];
         let (Subject::Account(id), true) = (subject, source.region == destination.region) else { return Ok(()) };
         let is_due = |(key, record): &(&Key, &Record)| match (key, record) {
             (Key::Codes(of), Record::Codes(Codes { until_ms, .. }))

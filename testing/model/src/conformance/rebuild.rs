@@ -41,7 +41,8 @@ impl Conformance {
         self.model.pairings.clear();
         self.model.directory.clear();
         self.model.unannounced_stalls.clear();
-        let (model, move_requests) = (std::mem::take(&mut self.model), std::mem::take(&mut self.move_requests));
+        let model = std::mem::take(&mut self.model);
+        let move_requests = std::mem::take(&mut self.move_requests);
         *self = Self { model, move_requests, ..Self::default() };
         for (shard, real) in rebuilt {
             self.load(Position { shard, log_index: 0, at_us }, real);
@@ -128,7 +129,8 @@ fn compare(
     was_repairing: bool,
     has_clock: bool,
 ) -> Result<(), String> {
-    let (mut expected, mut found) = (before.clone(), found.clone());
+    let mut expected = before.clone();
+    let mut found = found.clone();
     match (&mut expected, &found) {
         (State::Directory(Some(expected)), State::Directory(Some(found))) if may_rewrite(expected, found) => {
             expected.clone_from(found);

@@ -70,7 +70,8 @@ impl Shift {
 
 /// Gives `expected` the timestamps of `found`, each of which must be the result of one of the `chains` of shifts.
 pub(super) fn convert(expected: &mut State, found: &State, chains: &[Vec<Shift>], now_ms: u64) -> Result<(), String> {
-    let (mut one, mut other) = (expected.clone(), found.clone());
+    let mut one = expected.clone();
+    let mut other = found.clone();
     let mut actual = Vec::new();
     other.visit(&mut |_, value| actual.push(*value));
     one.erase_times();
@@ -80,10 +81,12 @@ pub(super) fn convert(expected: &mut State, found: &State, chains: &[Vec<Shift>]
     }
     super::require_equal("state after a migration, without its timestamps,", &one, &other)?;
 
-    let (mut actual, mut result) = (actual.into_iter(), Ok(()));
+    let mut actual = actual.into_iter();
+    let mut result = Ok(());
     expected.visit(&mut |kind, value| {
         let allowed: Vec<_> = chains.iter().map(|it| it.iter().fold(*value, |at, by| by.apply(kind, at))).collect();
-        let (actual, earliest) = (actual.next().unwrap_or_default(), allowed.iter().min().copied().unwrap_or_default());
+        let actual = actual.next().unwrap_or_default();
+        let earliest = allowed.iter().min().copied().unwrap_or_default();
         let is_allowed = match kind {
             Kind::Retention => return *value = earliest,
             Kind::LastHeard => allowed.contains(&actual) || (earliest..=now_ms).contains(&actual),

@@ -187,8 +187,9 @@ impl Cluster {
             } else {
                 self.rng.random_range(0..300)
             };
-            let (wall_ms, entropy, is_compact) =
-                (self.rng.random_range(0..1 << 41), self.rng.random(), self.is_compact);
+            let wall_ms = self.rng.random_range(0..1 << 41);
+            let entropy = self.rng.random();
+            let is_compact = self.is_compact;
             let retention_ms = [1_000, 60_000, 3 * DAY_MS][self.rng.random_range(0..3_usize)];
             let event_retention_ms = if self.has_events { retention_ms } else { 0 };
             let entry = Entry {

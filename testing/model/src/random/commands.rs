@@ -64,14 +64,16 @@ impl Cluster {
         };
         if self.rng.random_bool(0.25) {
             let (other, _) = self.account()?;
-            let (memory, keys) = (self.memory(other), TicketKeys::new(None, []));
+            let memory = self.memory(other);
+            let keys = TicketKeys::new(None, []);
             let exported = answer(memory, &keys, Shard::of(memory).ok()?.time_ms, &Query::Export(None));
             let Answer::Export(page) = exported.ok()? else { return None };
             let mut bundle = page.bundles.into_iter().choose(&mut self.rng)?;
             bundle.account.id = account;
             self.send(shard_of(home), operator(), Command::Install { bundle: Box::new(bundle), claim, home });
         } else {
-            let (device_key, device) = (self.key(), self.device());
+            let device_key = self.key();
+            let device = self.device();
             let signer = self.signed_by(device_key);
             self.send(shard_of(home), signer, Command::Register { account, claim, home, device_key, device });
         }
@@ -86,7 +88,8 @@ impl Cluster {
         let claim = ClaimId::after_deletion(deletion.set_version - u64::from(self.rarely()));
         let entry = self.memory(DIRECTORY).records.get(&Key::Directory(account.clone()));
         if matches!(entry, Some(Record::Directory(entry)) if entry.claim == claim) {
-            let (device_key, device) = (self.key(), self.device());
+            let device_key = self.key();
+            let device = self.device();
             let signer = self.signed_by(device_key);
             self.send(shard_of(home), signer, Command::Register { account, claim, home, device_key, device });
         } else {
@@ -99,7 +102,8 @@ impl Cluster {
     fn save_webhook(&mut self) -> Option<()> {
         let count = if self.rng.random_bool(0.02) { 40 } else { 1 };
         for number in 0..count {
-            let (version, saved_wall_ms) = (self.pick([1, 1, 2, 3]), self.rng.random_range(0..9));
+            let version = self.pick([1, 1, 2, 3]);
+            let saved_wall_ms = self.rng.random_range(0..9);
             let progress = WebhookProgress {
                 version: if count > 1 { 1 } else { version },
                 saved_wall_ms,
@@ -111,7 +115,9 @@ impl Cluster {
     }
 
     fn open(&mut self) -> Option<()> {
-        let (region, device_key, request) = (self.pick(REGIONS), self.key(), RequestId(self.rng.random()));
+        let region = self.pick(REGIONS);
+        let device_key = self.key();
+        let request = RequestId(self.rng.random());
         let ticket = TicketId::compose(region, Slot::of(device_key.as_bytes()), &device_key, &request);
         let method = match self.rng.random_bool(0.25) {
             true => Method::Code { account: self.account()?.1.id, wrong_tries: 0 },
@@ -139,7 +145,8 @@ impl Cluster {
 
     /// Usually takes the next step of an unfinished ticket.
     fn advance_ticket(&mut self) -> Option<()> {
-        let (shard, is_any) = (shard_of(self.pick(REGIONS)), self.rarely());
+        let shard = shard_of(self.pick(REGIONS));
+        let is_any = self.rarely();
         let tickets = self.memory(shard).records.values().filter_map(|record| match record {
             Record::Ticket(ticket) if is_any || !ticket.state.is_terminal() => Some(ticket.clone()),
             _ => None,
@@ -147,7 +154,8 @@ impl Cluster {
         let ticket = tickets.collect::<Vec<_>>().into_iter().choose(&mut self.rng)?;
         let (principal, command) = match (&ticket.state, self.rng.random_range(0..20)) {
             (TicketState::Approved { scan, .. }, 1..) => {
-                let (home, account) = (shard_of(self.home_of(&scan.account)?), scan.account.clone());
+                let home = shard_of(self.home_of(&scan.account)?);
+                let account = scan.account.clone();
                 match self.pick([None, None, None, Some(Decision::Cancelled), Some(Decision::Expired)]) {
                     Some(decision) => self.send(
                         home,
@@ -183,7 +191,8 @@ impl Cluster {
             scanned_at_ms: 0,
             location: self.pick([None, Some(""), Some("here"), Some("there")]).map(Into::into),
         };
-        let (principal, is_correct) = (self.scanner(&scan), self.rng.random_bool(0.4));
+        let principal = self.scanner(&scan);
+        let is_correct = self.rng.random_bool(0.4);
         Some(match (ticket.method == Method::Qr) != self.rarely() {
             true => (principal, Command::Scan { ticket: ticket.id, scan }),
             false => {
@@ -223,7 +232,9 @@ impl Cluster {
     }
 
     fn sign_out(&mut self, shard: ShardId, of: &Account) -> (Principal, Command) {
-        let (caller, session, account) = (self.caller(shard, of), self.target(shard, of), of.id.clone());
+        let caller = self.caller(shard, of);
+        let session = self.target(shard, of);
+        let account = of.id.clone();
         let set_version = of.set_version - u64::from(self.rng.random_bool(0.2));
         match self.rng.random_range(0..44) {
             0..3 => (caller, Command::Revoke { account, session }),
@@ -234,7 +245,9 @@ impl Cluster {
                 _ => (caller, Command::UnlinkOthers { account, keep: session, set_version }),
             },
             7..11 => {
-                let (device_key, device, keep_companions) = (self.key(), self.device(), !self.rarely());
+                let device_key = self.key();
+                let device = self.device();
+                let keep_companions = !self.rarely();
                 let ending = of.live_sessions().filter(|session| session.role == Role::Primary || !keep_companions);
                 let ends = ending.map(|session| session.id).skip(self.rarely().into()).collect();
                 (caller, Command::ReplacePrimary { account, device_key, device, keep_companions, ends })
@@ -251,7 +264,9 @@ impl Cluster {
     }
 
     fn manage(&mut self, shard: ShardId, of: &Account) -> (Principal, Command) {
-        let (caller, session, account) = (self.caller(shard, of), self.target(shard, of), of.id.clone());
+        let caller = self.caller(shard, of);
+        let session = self.target(shard, of);
+        let account = of.id.clone();
         let owner = if self.rng.random_bool(0.6) { operator() } else { caller.clone() };
         match self.rng.random_range(0..20) {
             0..2 => (owner, Command::SetLimit { account, limit: self.pick([0, 1, 3, 4, 6, 65]) }),
@@ -264,7 +279,8 @@ impl Cluster {
                 _ => (caller, Command::RotateDeviceKey { account, session, device_key: self.key() }),
             },
             13..17 => {
-                let (gateway, continues) = ("edge".into(), self.rng.random_range(0..3));
+                let gateway = "edge".into();
+                let continues = self.rng.random_range(0..3);
                 (Principal::Token(session), Command::Connect { account, session, gateway, continues })
             }
             17 => (Principal::Cluster, Command::Touch { seen: vec![(account, session)] }),
@@ -305,7 +321,8 @@ impl Cluster {
         // Staying with one companion lets its handoff get somewhere.
         let latest = of.live_sessions().last().map(|session| session.id).filter(|_| self.rng.random_bool(0.6));
         let companion = latest.unwrap_or_else(|| self.target(shard, of));
-        let (account, now_ms) = (of.id.clone(), Shard::of(self.memory(shard)).ok()?.time_ms);
+        let account = of.id.clone();
+        let now_ms = Shard::of(self.memory(shard)).ok()?.time_ms;
         let attempt = match self.memory(shard).records.get(&Key::Handoff(account.clone(), companion)) {
             Some(Record::Handoff(handoff)) => handoff.attempt,
             _ => 1,
@@ -345,7 +362,8 @@ impl Cluster {
         let shard = REGIONS.map(shard_of).into_iter().find(|shard| *shard != home)?;
         // Notices name no account, and imported accounts share their session ids.
         let digest = sha256(&[of.id.as_bytes(), &self.target(home, of).0]);
-        let (account, session) = (of.id.clone(), SessionId::from_slice(&digest.0[..16])?);
+        let account = of.id.clone();
+        let session = SessionId::from_slice(&digest.0[..16])?;
         let held = match self.memory(shard).records.get(&Key::Suspensions(account.clone())) {
             Some(Record::Suspensions(all)) => all.iter().find_map(|it| Some((it.session, it.unlink.as_ref()?.request))),
             _ => None,
@@ -354,9 +372,12 @@ impl Cluster {
             let has_ended = self.rng.random();
             self.send(shard, Principal::Cluster, Command::Lift { account, session, request, has_ended });
         } else {
-            let (signer, auth_epoch, request) =
-                (of.live_sessions().next()?, of.auth_epoch, RequestId(self.rng.random()));
-            let (signer, key, signature) = (signer.id, signer.device_key, Signature([8; 64]));
+            let signer = of.live_sessions().next()?;
+            let auth_epoch = of.auth_epoch;
+            let request = RequestId(self.rng.random());
+            let key = signer.device_key;
+            let signer = signer.id;
+            let signature = Signature([8; 64]);
             let unlink = SignedUnlink { signer, request, auth_epoch, nonce: Vec::new(), signature };
             let principal = self.spoil(Principal::Session { session: signer, key, auth_epoch });
             self.send(shard, principal, Command::Suspend { account, session, key, unlink });
@@ -382,7 +403,8 @@ impl Cluster {
             Key::Tombstone(of, id) | Key::Stub(of, id) if *of == account.id => Some(*id),
             _ => None,
         });
-        let (ended, live): (Vec<_>, Vec<_>) = (ended.collect(), account.live_sessions().map(|it| it.id).collect());
+        let ended: Vec<_> = ended.collect();
+        let live: Vec<_> = account.live_sessions().map(|it| it.id).collect();
         let from = if self.rng.random_bool(0.15) { ended } else { live };
         from.into_iter().choose(&mut self.rng).unwrap_or(SessionId([7; 16]))
     }

@@ -27,8 +27,8 @@ impl Account {
             AccountRecoveryStep::StartAfterLogin { device_key, device, end_companions, wait_ms, login_age_ms } => {
                 require_key(*device_key)?;
                 // A sign-out that is further in the future than the login is in the past comes from a faulty clock.
-                let (login_ms, limit_ms) =
-                    (step.wall_ms.saturating_sub(*login_age_ms), step.wall_ms.saturating_add(*login_age_ms));
+                let login_ms = step.wall_ms.saturating_sub(*login_age_ms);
+                let limit_ms = step.wall_ms.saturating_add(*login_age_ms);
                 let is_revoked = login_ms < self.logins_revoked_wall_ms && self.logins_revoked_wall_ms < limit_ms;
                 require(!is_revoked, Rejection::InvalidRequest("login"))?;
                 self.start_recovery(step, *device_key, device, *end_companions, *wait_ms)
@@ -54,7 +54,8 @@ impl Account {
         self.require_unlocked()?;
         self.require_unused(device_key, None)?;
         if self.pending(step).is_none_or(|it| (it.device_key, it.end_companions) != (device_key, end_companions)) {
-            let (id, wait_ms) = (hashes::recovery_id(step), if self.awaits_primary { 0 } else { wait_ms });
+            let id = hashes::recovery_id(step);
+            let wait_ms = if self.awaits_primary { 0 } else { wait_ms };
             self.recovery = Some(AccountRecovery {
                 id,
                 device_key,
@@ -74,7 +75,8 @@ impl Account {
 
     fn complete_recovery(&mut self, step: &Step<'_>, key: PublicKey, ends: &[SessionId]) -> Reply {
         if let [session] = self.ids(|session| session.role == Role::Primary && session.device_key == key)[..] {
-            let (set_version, auth_epoch) = (self.set_version, self.auth_epoch);
+            let set_version = self.set_version;
+            let auth_epoch = self.auth_epoch;
             return Ok(Outcome::Replaced { session, tombstones: Vec::new(), set_version, auth_epoch });
         }
         let recovery = match self.recovery.clone().filter(|recovery| recovery.device_key == key) {
@@ -88,7 +90,8 @@ impl Account {
         }
         self.require_unlocked()?;
         let primary = self.new_session(step, Role::Primary, key, &recovery.device);
-        let (id, cause) = (primary.id, Cause { actor: Actor::Session(primary.id), ..step.cause() });
+        let id = primary.id;
+        let cause = Cause { actor: Actor::Session(primary.id), ..step.cause() };
         let replaced = self.install_primary(step, &cause, primary, !recovery.end_companions, ends)?;
         self.recovery = None;
         self.audit(step, cause.actor, AuditKind::RecoveryCompleted, Some(id), 0);

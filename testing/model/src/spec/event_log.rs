@@ -102,7 +102,8 @@ impl Model {
             let attempt = model.accounts.get(id).and_then(|it| Some(it.handoffs.get(&companion)?.attempt));
             (attempt, model.stalled_side(id, companion, step.now()).is_some())
         };
-        let (before, reply) = (observe(self), command(self));
+        let before = observe(self);
+        let reply = command(self);
         if step.events.is_some() && observe(self) != before && !observe(self).1 {
             self.unannounced_stalls.insert((id.clone(), companion));
         }

@@ -14,7 +14,8 @@ const ENDED_KEPT_MS: u64 = DAY_MS;
 
 impl Account {
     pub(super) fn hand_off(&mut self, step: &Step<'_>, companion: SessionId, what: &HandoffStep) -> Reply {
-        let (device, now_ms) = (self.require_device(self.caller(&step.invocation.principal)?)?, step.now());
+        let device = self.require_device(self.caller(&step.invocation.principal)?)?;
+        let now_ms = step.now();
         let mut current = self.handoffs.get(&companion).cloned();
         current.iter_mut().for_each(|handoff| expire_if_due(handoff, now_ms));
         match what {

@@ -49,7 +49,8 @@ impl Account {
             }
         };
         self.require_unused(key, replaced)?;
-        let (now, max) = (self.companion_count(replaced), self.companion_limit);
+        let now = self.companion_count(replaced);
+        let max = self.companion_limit;
         require(now < max, Rejection::CompanionLimitReached { now, max })?;
         link.companions_max.map_or(Ok(()), |max| require(now < max, Rejection::PolicyLimitReached { now, max }))?;
 
@@ -59,7 +60,8 @@ impl Account {
             policy_version: link.cause.policy_version,
             ..self.new_session(step, Role::Companion, key, link.device)
         };
-        let (version_before, sessions_before) = (self.set_version, self.ids(|_| true));
+        let version_before = self.set_version;
+        let sessions_before = self.ids(|_| true);
         let ends = replaced.map(|id| (id, EndReason::ReplacedByLink));
         self.change_set(step, &link.cause, Some(session.clone()), ends.as_slice());
         Ok(Receipt {

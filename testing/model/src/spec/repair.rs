@@ -56,7 +56,8 @@ impl Account {
     }
 
     fn copy(&mut self, step: &Step<'_>, bundle: &Bundle, claim: ClaimId) {
-        let (from, base) = (&bundle.account, incarnation_base(step.log_index));
+        let from = &bundle.account;
+        let base = incarnation_base(step.log_index);
         let here = |at_ms: u64| at_ms.saturating_add(step.now()).saturating_sub(bundle.time_ms);
         let session_here = |session: &Session| Session {
             linked_at_ms: here(session.linked_at_ms),
@@ -93,7 +94,8 @@ impl Account {
     /// A device that has a token of a lost session gets that session back, as a new companion, unless anything says
     /// that it was or would have been signed out (I24). A lost key rotation is restored in the same way.
     fn readmit(&mut self, step: &Step<'_>, lost: &LostSession) -> Reply {
-        let (id, key) = (lost.session, lost.device_key);
+        let id = lost.session;
+        let key = lost.device_key;
         let live = self.live_session(id).cloned();
         if let Some(live) = live.clone().filter(|session| session.device_key == key) {
             return Ok(Outcome::Session(Box::new(live)));
@@ -116,7 +118,8 @@ impl Account {
             return Ok(Outcome::Session(Box::new(self.set_key(step, id, key)?)));
         }
         require(self.auth_epoch == incarnation_base(self.auth_epoch), Rejection::SessionUnknown)?;
-        let (now, max) = (self.companion_count(None), self.companion_limit);
+        let now = self.companion_count(None);
+        let max = self.companion_limit;
         require(now < max, Rejection::CompanionLimitReached { now, max })?;
         let device = Device { platform: lost.platform.clone(), app_version: String::new(), display_name: Vec::new() };
         let session = self.new_session(step, Role::Companion, key, &device);

@@ -47,7 +47,8 @@ impl Model {
         let Some((subject, asked)) = request(step.invocation) else { return };
         let Some(replies) = self.replies(step, &subject) else { return };
         let reply = if matches!(reply, Ok(Outcome::Ticket(_))) { Ok(Outcome::Done) } else { reply.clone() };
-        let (request, log_index) = (step.invocation.request, step.log_index);
+        let request = step.invocation.request;
+        let log_index = step.log_index;
         replies.insert(request, StoredReply { reply, log_index, since: Retention(step.now()) });
         self.requests.insert((subject, request, log_index), asked);
     }

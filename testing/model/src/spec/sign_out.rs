@@ -147,7 +147,8 @@ impl Account {
             self.handoffs.remove(&stub.session);
         }
         self.announce(step, self.set_version, EventKind::AccountDeleted(step.actor()));
-        let (set_version, erased) = (self.set_version, Self::unregistered(self.id.clone()));
+        let set_version = self.set_version;
+        let erased = Self::unregistered(self.id.clone());
         let status = Status::Deleted(Deletion { set_version, log_index: step.log_index, at_ms: step.now() });
         let Self { ended, ended_keys, handoffs, decisions, replies, last_event, .. } =
             std::mem::replace(self, erased.clone());
@@ -158,7 +159,9 @@ impl Account {
     /// The owner is warned twice about an idle session. Only then, and after the full notice, does a companion end.
     fn sweep(&mut self, step: &Step<'_>, id: SessionId) -> Option<SweepResult> {
         let session = self.live_session(id).filter(|session| !session.pinned && self.locked_at_ms.is_none())?;
-        let (idle_ms, activity, role) = (step.shard.clock.idle_ms, session.activity, session.role);
+        let idle_ms = step.shard.clock.idle_ms;
+        let activity = session.activity;
+        let role = session.role;
         let limit_ms = if role == Role::Primary { PRIMARY_IDLE_MS } else { COMPANION_IDLE_MS };
         let ends_at_ms = match usize::from(activity.warnings).checked_sub(1) {
             None => activity.seen_ms + limit_ms,

@@ -43,8 +43,10 @@ impl TestAccount {
         let device = driver.device();
         let account = AccountId::new(name.as_bytes())?;
         let region = driver.regions.get(home % driver.regions.len())?;
-        let (request, info) = (request_id(&driver.env), device_info("phone", name));
-        let (actor, mut reply) = (Actor::new(format!("{name}/phone")), Reply::Unknown);
+        let request = request_id(&driver.env);
+        let info = device_info("phone", name);
+        let actor = Actor::new(format!("{name}/phone"));
+        let mut reply = Reply::Unknown;
         for _ in 0..REGISTER_ROUNDS {
             let target = WriteTarget { account: account.clone(), home, ticket: None };
             let register =
@@ -170,7 +172,8 @@ impl TestAccount {
         target: SessionId,
         route: Route,
     ) -> Option<UnlinkReply> {
-        let (signer, request) = (self.with_epoch(signer), request_id(&self.driver.env));
+        let signer = self.with_epoch(signer);
+        let request = request_id(&self.driver.env);
         push_bounded(&mut self.state().unlinks, (signer.clone(), target, request));
         let reply = self.write(actor, route, None, async |client| client.unlink(&signer, &target, request).await).await;
         // After an unknown outcome the session may have ended too.
@@ -186,7 +189,8 @@ impl TestAccount {
     }
 
     pub async fn unlink_others(&self, actor: &Actor, route: Route) {
-        let (primary, request) = (self.primary(), request_id(&self.driver.env));
+        let primary = self.primary();
+        let request = request_id(&self.driver.env);
         let reply = self.write(actor, route, None, async |client| client.unlink_others(&primary, request).await).await;
         if let Reply::Ok(reply) = reply {
             self.remove(&ended_sessions(&reply.tombstones));

@@ -68,7 +68,8 @@ impl TestAccount {
         let name = self.next_companion();
         let info = DeviceInfo { display_name: name.as_bytes().to_vec(), ..info };
         let requester = Requester { device: info, location: "somewhere".into() };
-        let (request, actor) = (request_id(&self.driver.env), Actor::new(&name));
+        let request = request_id(&self.driver.env);
+        let actor = Actor::new(&name);
         let reply = self
             .driver
             .retry(&actor, Route::write(node), async |client| client.open(&device, &requester, request).await);
@@ -120,7 +121,8 @@ impl TestAccount {
         };
         let approving = async {
             push_bounded(&mut self.state().approvals, signed.approval.clone());
-            let (abandon_after, gives_up) = (options.abandon_after, options.gives_up);
+            let abandon_after = options.abandon_after;
+            let gives_up = options.gives_up;
             let route = Route { abandon_after, gives_up, ..Route::write(options.primary_at) };
             let mut attempt = u32::from(signed.approval.request.0[0]);
             let reply = self.write(actor, route, Some(signed.approval.ticket), async |client| {
@@ -150,7 +152,8 @@ impl TestAccount {
 
     /// Watches a ticket as its companion until the ticket ends.
     pub async fn await_linked(&self, displayed: &DisplayedTicket, options: &LinkOptions) -> Option<Receipt> {
-        let (actor, mut breaks) = (Actor::new(format!("{} waits", displayed.name)), options.watch_breaks_after);
+        let actor = Actor::new(format!("{} waits", displayed.name));
+        let mut breaks = options.watch_breaks_after;
         let reply = self.driver.retry(&actor, Route::read(options.companion_at), async |client| {
             let timeout = breaks.take().unwrap_or(WATCH_TIMEOUT);
             client.watch_linked((&displayed.device, &displayed.ticket), request_id(&self.driver.env), timeout).await
@@ -170,7 +173,8 @@ impl TestAccount {
     /// Opens a ticket and ends it without a link: the primary denies it, or else the companion cancels it.
     pub async fn drop_ticket(&self, actor: &Actor, node: usize, is_denied: bool) {
         let Some(displayed) = self.open(node).await else { return };
-        let (route, request) = (Route::write(node), request_id(&self.driver.env));
+        let route = Route::write(node);
+        let request = request_id(&self.driver.env);
         if is_denied {
             let Some(primary) = self.scan(actor, &displayed, (&self.primary(), node)).await else { return };
             self.driver
@@ -192,7 +196,8 @@ impl super::Driver {
         (ticket, device_key): (TicketId, PublicKey),
         options: &LinkOptions,
     ) -> PreparedApproval {
-        let (request, replaces) = (request_id(&self.env), options.replaces);
+        let request = request_id(&self.env);
+        let replaces = options.replaces;
         let approve = Approve { ticket, device_key, replaces, envelope: b"opaque to the cluster".to_vec() };
         let message = self.client(options.primary_at).approval(approver, &approve, request);
         PreparedApproval { account: approver.account.clone(), ticket, device_key, request, replaces, message }

@@ -294,7 +294,8 @@ impl Driver {
         mut attempt: impl AsyncFnMut(RecordingClient<'_>) -> Result<T, Error>,
     ) -> (Reply<T>, String) {
         let deadline = Instant::now() + self.timing.deadline;
-        let (mut node, mut last) = (route.first, "every node is down".to_owned());
+        let mut node = route.first;
+        let mut last = "every node is down".to_owned();
         while Instant::now() < deadline {
             let index = self.index(node);
             if !route.is_pinned && !self.selector.is_up(index) {
@@ -302,7 +303,8 @@ impl Driver {
                 node += 1;
                 continue;
             }
-            let (name, in_flight) = (actor.name(), target.clone().map(|target| self.track(index, target)));
+            let name = actor.name();
+            let in_flight = target.clone().map(|target| self.track(index, target));
             let call = attempt(self.recording(node, &name));
             let result = match route.abandon_after.take() {
                 // The history gets a call without a return, and the node may still carry the request out.
@@ -336,7 +338,8 @@ impl Driver {
 
     /// Lists a write as in flight until the returned handle is dropped.
     fn track(&self, node: usize, target: WriteTarget) -> Arc<(usize, WriteTarget)> {
-        let (write, mut all) = (Arc::new((node, target)), self.in_flight.lock());
+        let write = Arc::new((node, target));
+        let mut all = self.in_flight.lock();
         all.retain(|write| write.strong_count() > 0);
         all.push(Arc::downgrade(&write));
         write

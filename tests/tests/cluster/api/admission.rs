@@ -15,8 +15,10 @@ async fn one_device_key_cannot_flood_a_node_with_tickets() {
     run_test(async {
         let (cluster, client, users) = start_with_users().await;
         let mut account = TestAccount::new(users.register(&client, "ann", REGIONS[0]).await.unwrap());
-        let (env, flooder) = (kindred_client::env::real(), cluster.single_attempt_client(0).unwrap());
-        let (device, requester) = (Device::new(&env.random(), account.phone.device.cluster()), Requester::default());
+        let env = kindred_client::env::real();
+        let flooder = cluster.single_attempt_client(0).unwrap();
+        let device = Device::new(&env.random(), account.phone.device.cluster());
+        let requester = Requester::default();
         let flood = join_all((0..400).map(|_| flooder.open(&device, &requester, request_id(&env)))).await;
 
         let refusals = flood.iter().filter_map(|opened| opened.as_ref().err());

@@ -281,7 +281,8 @@ impl World {
     }
 
     fn registration(&self, id: &AccountId, region: &str) -> account::RegisterRequest {
-        let (device, info) = (self.users.new_device(), device_info("phone"));
+        let device = self.users.new_device();
+        let info = device_info("phone");
         account::RegisterRequest {
             proof: Some(device.sign_register(self.users.request_id(), id, &info)),
             account: raw(id.as_bytes()),
@@ -299,7 +300,8 @@ impl World {
 
     /// A ReplacePrimary request without a proof of possession.
     fn replacement(&self, keep_companions: Option<bool>) -> account::ReplacePrimaryRequest {
-        let (device, info) = (self.users.new_device(), device_info("phone"));
+        let device = self.users.new_device();
+        let info = device_info("phone");
         let hash = request_hash::replace_primary(&self.phone.account, &device.key(), &info, true);
         account::ReplacePrimaryRequest {
             proof: Some(self.phone.sign(request_hash::METHOD_REPLACE_PRIMARY, self.users.request_id(), &hash)),

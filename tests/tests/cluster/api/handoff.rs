@@ -30,7 +30,8 @@ async fn handoff_costs_few_entries_and_survives_a_leader_kill_and_a_move() {
         let mut phone = users.register(&all, "ann", REGIONS[1]).await.unwrap();
         let laptop = users.link(&mut phone, &all, &all).await.unwrap().companion;
         // Neither device calls the leader, so every read and write is forwarded.
-        let (sender, receiver) = (cluster.client(&[0]).unwrap(), cluster.client(&[2]).unwrap());
+        let sender = cluster.client(&[0]).unwrap();
+        let receiver = cluster.client(&[2]).unwrap();
         let manifest = Manifest { chunks: CHUNKS, total_bytes: 1 << 20, references: vec![b"relay/1".to_vec()] };
         let begun = sender.begin_handoff(&phone, &laptop.session, &manifest, Timeouts::default(), users.request_id());
         let attempt = begun.await.unwrap().attempt;

@@ -70,7 +70,9 @@ impl OpenSslDevice {
         send: impl AsyncFn(Channel, Option<session::DeviceProof>) -> Result<Response<T>, Status>,
     ) -> T {
         let (account, session) = self.caller.clone();
-        let (request, auth_epoch, signature) = (RequestId([request; 16]), session.is_some().into(), Signature([0; 64]));
+        let request = RequestId([request; 16]);
+        let auth_epoch = session.is_some().into();
+        let signature = Signature([0; 64]);
         let mut proof = DeviceProof { account, session, request, auth_epoch, nonce: Vec::new(), signature };
         wait_for(method, async || {
             let signature = self.sign(&proof_bytes(&self.cluster, method, &proof, &arguments));
@@ -88,7 +90,8 @@ impl OpenSslDevice {
         self.caller.0 = Some(account.clone());
         let hash = request_hash::register(account, &self.key(), &Device::default());
         let send = async |channel, proof| {
-            let (account, device_key) = (raw(account.as_bytes()), self.point());
+            let account = raw(account.as_bytes());
+            let device_key = self.point();
             let request = RegisterRequest { proof, account, device_key, ..Default::default() };
             AccountClient::new(channel).register(request).await
         };
@@ -138,7 +141,8 @@ impl OpenSslDevice {
 #[tokio::test]
 async fn p256_signatures_by_openssl_link_a_device() {
     run_test(async {
-        let ((cluster, client, users), dir) = (start_with_users().await, temp_dir());
+        let (cluster, client, users) = start_with_users().await;
+        let dir = temp_dir();
         let channel =
             net::channel(crate::support::net(&cluster.tls_dir(), "gateway"), &cluster.nodes[0].gateway).unwrap();
         let [mut phone, mut laptop] = ["phone.pem", "laptop.pem"]
@@ -162,7 +166,8 @@ async fn p256_signatures_by_openssl_link_a_device() {
             SessionClient::new(channel).renew_token(session::RenewTokenRequest { proof, ..Default::default() }).await
         };
         let renewed = laptop.call(METHOD_RENEW, 5, request_hash::renew(&account, &session, "kindred-edge"), send).await;
-        let (token, holder) = (renewed.token.unwrap().jwt, laptop.point());
+        let token = renewed.token.unwrap().jwt;
+        let holder = laptop.point();
         let reply = client.validate(session::ValidateRequest { token, holder, ..Default::default() }).await.unwrap();
         assert!(matches!(reply.verdict, Some(session::validate_reply::Verdict::Valid(_))), "{reply:?}");
     })

@@ -41,7 +41,8 @@ fn output_text(output: &Output) -> String {
 }
 
 async fn run_lifecycle(cluster: &Cluster, tls: Option<&Path>) {
-    let (page, protos) = (root().join("docs/reference/encoding.md"), root().join("proto"));
+    let page = root().join("docs/reference/encoding.md");
+    let protos = root().join("proto");
     let nodes = addresses(cluster);
     let web = OsStr::new(&cluster.nodes[0].web);
     let mut args = vec![OsStr::new("cluster"), page.as_os_str(), protos.as_os_str(), OsStr::new(&nodes), web];

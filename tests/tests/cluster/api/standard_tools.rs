@@ -46,7 +46,8 @@ async fn call<Q: Message + 'static, A: Message + Default + 'static>(
     let client = tonic::client::Grpc::new(channel.clone());
     let mut client = if is_compressed { client.send_compressed(Gzip) } else { client };
     client.ready().await.unwrap();
-    let (path, codec) = (format!("/{method}").try_into().unwrap(), tonic_prost::ProstCodec::default());
+    let path = format!("/{method}").try_into().unwrap();
+    let codec = tonic_prost::ProstCodec::default();
     client.server_streaming(Request::new(request), path, codec).await?.into_inner().message().await
 }
 

@@ -18,7 +18,8 @@ async fn watch_account_is_gapless() {
     run_test(async {
         let mut cluster = start().await;
         // The watched node leads the account's shard. Writes go through the other nodes.
-        let (watched, writer) = (cluster.client(&[2, 0, 1]).unwrap(), cluster.client(&[0, 1]).unwrap());
+        let watched = cluster.client(&[2, 0, 1]).unwrap();
+        let writer = cluster.client(&[0, 1]).unwrap();
         let users = TestUsers::new(&writer).await.unwrap();
         let mut phone = users.register(&writer, "ann", REGIONS[2]).await.unwrap();
         let account = phone.account.clone();

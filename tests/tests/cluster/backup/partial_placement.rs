@@ -52,7 +52,8 @@ async fn start() -> CustomCluster {
 }
 
 fn client(cluster: &CustomCluster, node: usize) -> Client {
-    let (attempt, pause) = (Duration::from_secs(20), Duration::from_millis(200));
+    let attempt = Duration::from_secs(20);
+    let pause = Duration::from_millis(200);
     let client = Client::connect(Arc::new(Tcp), &[cluster.nodes[node].gateway.clone()]).unwrap();
     client.with_retry_policy(RetryPolicy { attempts: 100, attempt, pause, pause_max: pause })
 }
@@ -106,7 +107,8 @@ async fn import(client: &Client, users: &TestUsers, accounts: usize, sessions: u
     let info = device(&Device { display_name: vec![b'x'; DISPLAY_NAME_BYTES_MAX], ..device_info("web") });
     let bundle = |number| {
         let account = AccountId::new(format!("user{number}").as_bytes()).unwrap();
-        let (mut digest, mut records) = (set_digest::empty(&account), Vec::<SessionRecord>::new());
+        let mut digest = set_digest::empty(&account);
+        let mut records = Vec::<SessionRecord>::new();
         for (seq, key) in (1..).zip(&keys) {
             let session = SessionId(users.request_id().0);
             digest = set_digest::next_from_parts(&digest, seq, [(session, seq, *key)], []);
@@ -150,7 +152,8 @@ async fn install_all(client: &Client, export_id: &[u8], bundles: Vec<AccountBund
 type Export = BTreeMap<AccountId, AccountBundle>;
 
 async fn export(client: &Client) -> Export {
-    let (mut stream, mut accounts) = (client.export_accounts(None), Export::new());
+    let mut stream = client.export_accounts(None);
+    let mut accounts = Export::new();
     while let Some(page) = stream.next().await.unwrap() {
         for account in page.accounts {
             assert!(accounts.insert(AccountId::new(&account.account).unwrap(), account).is_none(), "a duplicate");
@@ -199,7 +202,8 @@ async fn node_without_shards_takes_a_backup_that_restores_every_account() {
     run_long_test(5, async {
         let mut cluster = start().await;
         gather_on(&cluster, [0, 1, 2]).await;
-        let (first, last) = (client(&cluster, 0), client(&cluster, 5));
+        let first = client(&cluster, 0);
+        let last = client(&cluster, 5);
         let users = TestUsers::new(&first).await.unwrap();
         import(&first, &users, LARGE_ACCOUNTS, COMPANION_LIMIT_MAX).await;
 
@@ -299,10 +303,8 @@ fn assert_lost_shards_are_named(cluster: &CustomCluster, accept: &str) {
     assert!(has_row("100 eu 0-255 eu-3,eu-4,eu-5") && has_row("10001 directory 512-1023 eu-3,eu-4,eu-5"), "{table}");
     assert!(!table.contains("--accept-loss"), "it offers a command that would be refused");
 
-    let (account_shard, directory_shard) = (
-        "shard 100 (region eu, slots 0-255, last on eu-3, eu-4, eu-5)",
-        "shard 10001 (account directory, slots 512-1023, last on eu-3, eu-4, eu-5)",
-    );
+    let account_shard = "shard 100 (region eu, slots 0-255, last on eu-3, eu-4, eu-5)";
+    let directory_shard = "shard 10001 (account directory, slots 512-1023, last on eu-3, eu-4, eu-5)";
     let command = format!("{RECOVER} {OTHER_SURVIVORS} {accept}");
     cluster.fail(&command, 3, &[account_shard, directory_shard, "--abandon-shards 100,10001"]);
     cluster.fail(&format!("{command} --abandon-shards 100"), 3, &[directory_shard]);
@@ -360,7 +362,8 @@ async fn recovery_gathers_shards_and_abandons_only_those_named() {
         assert_verdicts(&other, &kept, &ValidationResult::Valid).await;
         assert_verdicts(&other, &lost, &ValidationResult::Undetermined("ACCOUNT_NOT_FOUND".into())).await;
         for account in kept.keys().chain(lost.keys()) {
-            let (stranger, info) = (users.new_device(), device_info("phone"));
+            let stranger = users.new_device();
+            let info = device_info("phone");
             let refused = other.register(&stranger, account, &info, "eu", users.request_id()).await.map(drop);
             assert_eq!(refused.unwrap_err().reason(), Some(Reason::AccountExists), "{account}");
         }

@@ -40,7 +40,8 @@ async fn per_shard_backup_under_writes_is_restored_onto_three_nodes() {
         assert!(["name", "records", "accounts", "bytes"].iter().all(|key| verified[key] == saved[key]), "{verified}");
         destroy(&mut cluster);
 
-        let (id, nodes) = (users.cluster().to_string(), node_list(&cluster));
+        let id = users.cluster().to_string();
+        let nodes = node_list(&cluster);
         let restore = Restore { backups: &backups, cluster: &cluster, id, nodes };
         assert_refused(&restore.run(0, &["--name", &single_file]), 3, "is one file");
         let preview = backups.restore(&cluster.nodes[0].config(), &["--nodes", &restore.nodes.join(",")]);
@@ -73,7 +74,8 @@ async fn per_shard_backup_under_writes_is_restored_onto_three_nodes() {
 #[tokio::test]
 async fn nodes_restore_from_s3_and_start_one_after_another() {
     run_long_test(3, async {
-        let (server, (mut cluster, client, users)) = (SeaweedFs::start().await, start_with_users().await);
+        let server = SeaweedFs::start().await;
+        let (mut cluster, client, users) = start_with_users().await;
         let backups = server.location(&Backups::in_directory(cluster.root()), "writer");
         let first = backups.save(&cluster, &["--per-shard"]).await;
         let mut accounts = Vec::new();
@@ -85,7 +87,8 @@ async fn nodes_restore_from_s3_and_start_one_after_another() {
         assert_eq!(json_output(&backups.command("list").output().unwrap())["unfinished"], json!([]));
         destroy(&mut cluster);
 
-        let (id, nodes) = (users.cluster().to_string(), node_list(&cluster)[..2].join(","));
+        let id = users.cluster().to_string();
+        let nodes = node_list(&cluster)[..2].join(",");
         let args = ["--if-empty", "--accept-loss", &id, "--nodes", &nodes];
         for (node, skipped) in [(2, json!("other_node")), (1, Value::Null), (0, Value::Null)] {
             let restored = json_output(&backups.restore(&cluster.nodes[node].config(), &args));
@@ -112,7 +115,8 @@ async fn node_that_joined_without_its_share_finishes_the_restore() {
         let backups = Backups::in_directory(cluster.root());
         let name = backups.save(&cluster, &["--per-shard"]).await["name"].clone();
         destroy(&mut cluster);
-        let (id, nodes) = (users.cluster().to_string(), node_list(&cluster)[..2].join(","));
+        let id = users.cluster().to_string();
+        let nodes = node_list(&cluster)[..2].join(",");
         let args = ["--accept-loss", &id, "--nodes", &nodes];
         let unfinished = || json_output(&backups.command("list").output().unwrap())["unfinished_restores"].clone();
         // A node can only join if the metadata shard has been restored.
@@ -162,7 +166,8 @@ async fn nodes_of_different_restores_refuse_each_other_with_advice_that_works() 
         backups.save(&cluster, &["--per-shard"]).await;
         elsewhere.save(&cluster, &["--per-shard"]).await;
         destroy(&mut cluster);
-        let (id, nodes) = (users.cluster().to_string(), node_list(&cluster).join(","));
+        let id = users.cluster().to_string();
+        let nodes = node_list(&cluster).join(",");
         let args = ["--accept-loss", &id, "--nodes", &nodes];
         for (node, location) in cluster.nodes.iter_mut().zip([&backups, &elsewhere]) {
             assert_eq!(json_output(&location.restore(&node.config(), &args))["new_incarnation"], 16);

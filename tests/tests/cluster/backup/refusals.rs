@@ -34,10 +34,12 @@ async fn a_bad_backup_is_refused_before_anything_is_written() {
         let backups = Backups::in_directory(cluster.root());
         users.register(&client, "ann", REGIONS[0]).await.unwrap();
         let name = text(&backups.save(&cluster, &[]).await["name"]);
-        let (config, id) = (cluster.nodes[0].config(), users.cluster().to_string());
+        let config = cluster.nodes[0].config();
+        let id = users.cluster().to_string();
         assert_refused(&backups.restore(&config, &["--accept-loss", &id]), 3, "belongs to a cluster");
         destroy(&mut cluster);
-        let (data, path) = (cluster.nodes[0].dir.join("data"), Path::new(&backups.location).join(&name));
+        let data = cluster.nodes[0].dir.join("data");
+        let path = Path::new(&backups.location).join(&name);
         std::fs::create_dir(&data).unwrap();
         let check = |backups: &Backups, reason: &str| {
             assert_refused(&backups.command("verify").output().unwrap(), 3, reason);
@@ -92,7 +94,8 @@ async fn a_backup_from_the_future_or_of_another_cluster_gets_a_warning() {
         let (cluster, _, _) = start_with_users().await;
         let backups = Backups::in_directory(cluster.root());
         let name = text(&backups.save(&cluster, &[]).await["name"]);
-        let (later, directory) = (format!("9{}", &name[1..]), Path::new(&backups.location));
+        let later = format!("9{}", &name[1..]);
+        let directory = Path::new(&backups.location);
         std::fs::rename(directory.join(name), directory.join(&later)).unwrap();
         assert_refused(&backups.save_command(&cluster).output().unwrap(), 0, &format!("{later} has a later time"));
 
@@ -160,7 +163,8 @@ async fn a_restore_that_is_killed_or_runs_out_of_space_can_be_repeated() {
         let ann = TestAccount::new(users.register(&client, "ann", REGIONS[0]).await.unwrap());
         let bytes = backups.save(&cluster, &[]).await["bytes"].as_u64().unwrap();
         destroy(&mut cluster);
-        let (data, mut restore) = (cluster.nodes[0].dir.join("data"), backups.command("restore"));
+        let data = cluster.nodes[0].dir.join("data");
+        let mut restore = backups.command("restore");
         restore.arg("--config").arg(cluster.nodes[0].config());
         restore.args(["--if-empty", "--accept-loss", &users.cluster().to_string()]);
 
@@ -201,7 +205,8 @@ fn a_key_is_private_and_never_overwritten() {
 /// The files are a version 1 backup of a three-node cluster, with its keys. Every later release must restore it.
 #[test]
 fn the_golden_backup_is_restored() {
-    let (fixture, root) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/backup-v1"), temp_dir());
+    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/backup-v1");
+    let root = temp_dir();
     let backups =
         Backups { location: fixture.display().to_string(), key: fixture.join("backup.key"), variables: Vec::new() };
     // Git does not keep the file's mode.

@@ -22,7 +22,8 @@ async fn devices_and_a_gateway_continue_after_a_restore_from_a_directory() {
 #[tokio::test]
 async fn devices_and_a_gateway_continue_after_a_restore_from_s3() {
     run_long_test(2, async {
-        let (root, server) = (temp_dir(), SeaweedFs::start().await);
+        let root = temp_dir();
+        let server = SeaweedFs::start().await;
         save_destroy_and_restore(&server.location(&Backups::in_directory(root.path()), "writer")).await;
     })
     .await;
@@ -34,7 +35,8 @@ async fn save_destroy_and_restore(backups: &Backups) {
     let kept = users.link(&mut ann.phone, &client, &client).await.unwrap().companion;
     let ended = users.link(&mut ann.phone, &client, &client).await.unwrap().companion;
     ann.sessions.push(kept.session);
-    let (kept_token, ended_token) = (token(&client, &users, &kept).await, token(&client, &users, &ended).await);
+    let kept_token = token(&client, &users, &kept).await;
+    let ended_token = token(&client, &users, &ended).await;
     let gateway = Gateway::start(&client, &kindred_client::env::real(), Options::default()).unwrap();
     wait_verdict(&gateway, &ended_token, |verdict| matches!(verdict, Verdict::Valid(_))).await;
 
@@ -51,7 +53,8 @@ async fn save_destroy_and_restore(backups: &Backups) {
 
     let verified = json_output(&backups.command("verify").output().unwrap());
     assert_eq!((&verified["name"], &verified["records"]), (&saved["name"], &saved["records"]));
-    let (config, id) = (cluster.nodes[1].config(), users.cluster().to_string());
+    let config = cluster.nodes[1].config();
+    let id = users.cluster().to_string();
     let preview = json_output(&backups.restore(&config, &[]));
     assert_eq!((&preview["cluster"], &preview["restored"]), (&json!(id), &json!(false)));
     assert!(!cluster.nodes[1].dir.join("data").exists(), "the preview wrote something");
@@ -89,7 +92,8 @@ pub(super) async fn save_under_load(
     users: &TestUsers,
     args: &[&str],
 ) -> (Value, Vec<TestAccount>) {
-    let (accounts, is_saved) = (RefCell::new(Vec::new()), Cell::new(false));
+    let accounts = RefCell::new(Vec::new());
+    let is_saved = Cell::new(false);
     let load = async {
         for number in (0..).take_while(|_| !is_saved.get()) {
             let phone = users.register(client, &format!("user-{number}"), REGIONS[number % 3]).await.unwrap();
@@ -128,7 +132,8 @@ async fn an_init_container_restores_once_and_a_second_restore_reuses_no_incarnat
         let mut ann = TestAccount::new(users.register(&client, "ann", REGIONS[0]).await.unwrap());
         let name = text(&backups.save(&cluster, &[]).await["name"]);
         destroy(&mut cluster);
-        let (configs, id) = ([0, 1].map(|node| cluster.nodes[node].config()), users.cluster().to_string());
+        let configs = [0, 1].map(|node| cluster.nodes[node].config());
+        let id = users.cluster().to_string();
         let init = |node: usize, extra: &[&str]| {
             let args = [&["--accept-loss", &id, "--if-empty", "--only-node", "amsterdam-0"], extra].concat();
             json_output(&backups.restore(&configs[node], &args))

@@ -14,7 +14,8 @@ use crate::support::{json_output, start_with_users, temp_dir};
 #[tokio::test]
 async fn s3_permissions_and_read_only_locations() {
     run_test(async {
-        let (server, (mut cluster, _, users)) = (SeaweedFs::start().await, start_with_users().await);
+        let server = SeaweedFs::start().await;
+        let (mut cluster, _, users) = start_with_users().await;
         let key = Backups::in_directory(cluster.root());
         let [writer, reader, stranger] = ["writer", "reader", "stranger"].map(|user| server.location(&key, user));
         assert_refused(&stranger.command("list").output().unwrap(), 3, "403");
@@ -25,7 +26,8 @@ async fn s3_permissions_and_read_only_locations() {
         writer.save(&cluster, &[]).await;
         destroy(&mut cluster);
 
-        let (config, id) = (cluster.nodes[0].config(), users.cluster().to_string());
+        let config = cluster.nodes[0].config();
+        let id = users.cluster().to_string();
         assert_refused(&reader.restore(&config, &["--accept-loss", &id]), 3, "--no-marker");
         assert_refused(&reader.restore(&config, &["--accept-loss", &id, "--no-marker"]), 2, "--after-incarnation");
         assert!(!cluster.nodes[0].dir.join("data").exists());
@@ -38,7 +40,8 @@ async fn s3_permissions_and_read_only_locations() {
 #[tokio::test]
 async fn write_only_credentials_save_but_delete_nothing() {
     run_test(async {
-        let (server, (cluster, _, _)) = (SeaweedFs::start().await, start_with_users().await);
+        let server = SeaweedFs::start().await;
+        let (cluster, _, _) = start_with_users().await;
         let key = Backups::in_directory(cluster.root());
         let [uploader, reader] = ["uploader", "reader"].map(|user| server.location(&key, user));
         let saved = uploader.save(&cluster, &[]).await;
@@ -57,7 +60,8 @@ async fn write_only_credentials_save_but_delete_nothing() {
 #[tokio::test]
 async fn a_backup_of_several_parts_appears_whole_or_not_at_all() {
     run_test(async {
-        let (server, root) = (SeaweedFs::start().await, temp_dir());
+        let server = SeaweedFs::start().await;
+        let root = temp_dir();
         let backups = server.location(&Backups::in_directory(root.path()), "writer");
         tokio::task::spawn_blocking(move || upload_several_parts(&backups)).await.unwrap();
     })
@@ -67,7 +71,8 @@ async fn a_backup_of_several_parts_appears_whole_or_not_at_all() {
 fn upload_several_parts(backups: &Backups) {
     let variables = backups.variables.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect();
     let location = Location::open(&backups.location, &S3Settings { variables, use_instance_credentials: false });
-    let (location, key) = (location.unwrap(), BackupKey::parse(&BackupKey::generate()).unwrap());
+    let location = location.unwrap();
+    let key = BackupKey::parse(&BackupKey::generate()).unwrap();
     let name = Name { time_ms: 1, cluster: ClusterId([7; 16]), incarnation: 0 };
     let mut abandoned = location.upload(name).unwrap();
     abandoned.write_all(&vec![1; PART_BYTES + 1]).unwrap();

@@ -30,7 +30,8 @@ impl SeaweedFs {
         let tool = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/tool")).arg("weed").output();
         let tool = tool.unwrap();
         assert!(tool.status.success(), "{tool:?}");
-        let (directory, ports) = (temp_dir(), free_ports(2 * SERVICES.len()).unwrap());
+        let directory = temp_dir();
+        let ports = free_ports(2 * SERVICES.len()).unwrap();
         std::fs::write(directory.path().join("s3.json"), IDENTITIES).unwrap();
         let mut command = Command::new(String::from_utf8(tool.stdout).unwrap().trim());
         command.args(["server", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false", "-dir=."]);
@@ -43,7 +44,8 @@ impl SeaweedFs {
         // The test runner shows the log only if the test fails.
         let process = command.current_dir(&directory).stdout(Stdio::null()).spawn().unwrap();
         let server = Self { _process: KillOnDrop(process), ports, _directory: directory };
-        let (filer, s3) = (server.address(2), server.address(3));
+        let filer = server.address(2);
+        let s3 = server.address(3);
         wait_for("SeaweedFS to serve S3", async || status_line(&s3, "GET /").await).await;
         wait_for("SeaweedFS to create the bucket", async || {
             let status = status_line(&filer, "POST /buckets/backups/").await?;
@@ -81,7 +83,8 @@ impl Drop for SeaweedFs {
 /// Does not wait for the end of the response: on a busy machine, SeaweedFS ignores `connection: close`.
 async fn status_line(address: &str, method_and_path: &str) -> Result<String, String> {
     let exchange = async {
-        let (mut stream, mut line) = (BufReader::new(TcpStream::connect(address).await?), String::new());
+        let mut stream = BufReader::new(TcpStream::connect(address).await?);
+        let mut line = String::new();
         let request = format!("{method_and_path} HTTP/1.1\r\nhost: {address}\r\ncontent-length: 0\r\n\r\n");
         stream.write_all(request.as_bytes()).await?;
         stream.read_line(&mut line).await.map(|_| line)

@@ -15,7 +15,8 @@ fn ids(page: &Value) -> Vec<String> {
 
 /// Follows `next` to the end.
 fn all_pages(cluster: &Cluster, limit: &str) -> Vec<String> {
-    let (mut all, mut after) = (Vec::new(), String::new());
+    let mut all = Vec::new();
+    let mut after = String::new();
     loop {
         let page = list(cluster, &["--limit", limit, "--after", &after]);
         all.extend(ids(&page));

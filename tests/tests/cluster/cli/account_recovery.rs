@@ -17,7 +17,8 @@ fn run(dev: &DevCluster, dir: &Path, line: &str) -> (i32, String) {
 #[tokio::test]
 async fn owner_recovers_the_account_unless_a_device_objects() {
     run_test(async {
-        let (dev, dir) = (DevCluster::start(&["--port", "0", "--recovery-wait", "2s"]).await.unwrap(), temp_dir());
+        let dev = DevCluster::start(&["--port", "0", "--recovery-wait", "2s"]).await.unwrap();
+        let dir = temp_dir();
         let text = |line: &str| {
             let (code, text) = run(&dev, dir.path(), line);
             assert_eq!(code, 0, "{line}: {text}");

@@ -36,7 +36,8 @@ fn text(path: &Path) -> &str {
 
 fn frames(path: &Path) -> Vec<Frame> {
     let bytes = std::fs::read(path).unwrap();
-    let (mut remaining, mut frames) = (&bytes[..], Vec::new());
+    let mut remaining = &bytes[..];
+    let mut frames = Vec::new();
     while !remaining.is_empty() {
         frames.push(pb::ExportFrame::decode_length_delimited(&mut remaining).unwrap().frame.unwrap());
     }
@@ -130,7 +131,8 @@ async fn import_with_kills(cluster: &mut Cluster, file: &Path, count: u64) -> Va
     cluster.nodes[0].kill();
     cluster.nodes[0].spawn().unwrap();
     let output = spawn_blocking(move || resumed.wait_with_output().unwrap()).await.unwrap();
-    let (exit, reply) = (output.status.code().unwrap(), String::from_utf8_lossy(&output.stdout).into_owned());
+    let exit = output.status.code().unwrap();
+    let reply = String::from_utf8_lossy(&output.stdout).into_owned();
     let reply: Value = serde_json::from_str(reply.lines().last().unwrap()).unwrap();
     cluster.wait_serving().await.unwrap();
     assert_eq!((exit, reply["done"].as_u64(), &reply["refused"]), (0, Some(count), &serde_json::json!({})), "{reply}");
@@ -144,7 +146,8 @@ async fn export_round_trips_and_killed_import_resumes() {
     let count = std::env::var("KINDRED_TEST_ACCOUNTS").ok().map_or(1_000, |count| count.parse().unwrap());
     kindred_tests::run_long_test(1 + u32::try_from(count / 50_000).unwrap(), async {
         let dir = tempfile::tempdir().unwrap();
-        let (file, many) = (dir.path().join("accounts"), dir.path().join("many"));
+        let file = dir.path().join("accounts");
+        let many = dir.path().join("many");
         let users = {
             let cluster = start().await;
             let users = populate(&cluster).await;
@@ -210,7 +213,8 @@ async fn phone_reconciles_changes_and_detects_divergence() {
     run_test(async {
         let cluster = start().await;
         let dir = tempfile::tempdir().unwrap();
-        let (keys, view) = (dir.path().join("ann.json"), dir.path().join("ann.view.json"));
+        let keys = dir.path().join("ann.json");
+        let view = dir.path().join("ann.view.json");
         let phone = async |args: &[&str]| run(&cluster, &[&["phone", "--keys", text(&keys)], args].concat()).await;
         assert_eq!(phone(&["register", "ann"]).await.0, 0);
         let (exit, reply) = phone(&["list"]).await;

@@ -94,7 +94,8 @@ fn every_key_that_the_parser_accepts_is_shown() {
         let error = String::from_utf8(show(FILE, &[(&variable, "1")], &[]).stderr).unwrap();
         let (_, expected) = error.split_once("expected").unwrap_or_else(|| panic!("{variable}: {error}"));
         for name in expected.split(" for key").next().unwrap().split('`').skip(1).step_by(2) {
-            let (key, table) = (format!("{section}{name}"), format!("{section}{name}."));
+            let key = format!("{section}{name}");
+            let table = format!("{section}{name}.");
             match shown.keys().any(|shown| shown.starts_with(&table)) {
                 true if key == "cluster.peers" => {}
                 true => sections.push(table),
@@ -108,7 +109,8 @@ fn every_key_that_the_parser_accepts_is_shown() {
 #[test]
 fn invalid_value_is_shown_safely_and_then_refused() {
     let output = show(FILE, &[("KINDRED_NODE__ZONE", "a\u{1b}[2J\u{202e}b")], &[]);
-    let (text, error) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let text = String::from_utf8_lossy(&output.stdout);
+    let error = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.code() == Some(2) && error.contains("node.zone"), "{output:?}");
     assert!(text.contains("variable KINDRED_NODE__ZONE") && !text.contains(['\u{1b}', '\u{202e}']), "{text}");
     let unreadable = show("[node", &[], &[]);

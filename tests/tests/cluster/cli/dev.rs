@@ -48,8 +48,10 @@ async fn data_directory_keeps_accounts_ports_and_shards() {
         let ports = |dev: &DevCluster| ["gateway", "operations", "web"].map(|listener| dev.addresses(listener));
 
         let dev = DevCluster::start(&[&flags[..], &["--port", "0", "--shards", "2"]].concat()).await.unwrap();
-        let (session, before) = (phone(&dev, &["register", "alice"])["session"].to_string(), ports(&dev));
-        let (url, backend) = (dev.info["url"].to_string(), dev.info["backend"].clone());
+        let session = phone(&dev, &["register", "alice"])["session"].to_string();
+        let before = ports(&dev);
+        let url = dev.info["url"].to_string();
+        let backend = dev.info["backend"].clone();
         let first_port = before[0][0].rsplit(':').next().unwrap();
         assert_refused(&data, &[], &format!("the cluster in --data uses port {first_port}"));
         dev.stop().await.unwrap();

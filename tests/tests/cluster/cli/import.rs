@@ -40,7 +40,8 @@ struct Outcome {
 
 impl Site {
     fn new() -> Self {
-        let (root, ports) = (temp_dir(), free_ports(4).unwrap());
+        let root = temp_dir();
+        let ports = free_ports(4).unwrap();
         let mut keys = kindred().unwrap();
         keys.args(["keys", "new", "--regions", "eu", "--out"]).arg(root.path().join("keys"));
         assert!(keys.output().unwrap().status.success());
@@ -58,7 +59,8 @@ impl Site {
     async fn switch_to(&mut self, name: &str, id: Option<ClusterId>) {
         self.node = None;
         let [gateway, node, operations, web] = self.addresses.clone();
-        let (dir, id) = (self.path(name), id.map(|id| format!("id = \"{id}\"")).unwrap_or_default());
+        let dir = self.path(name);
+        let id = id.map(|id| format!("id = \"{id}\"")).unwrap_or_default();
         let config = format!(
             "[node]\nname = \"n1\"\nregion = \"eu\"\ndata_dir = {data:?}\nworker_threads = 1\n\
              [listen]\ngateway = {gateway:?}\nnode = {node:?}\noperations = {operations:?}\nweb = {web:?}\n\
@@ -78,7 +80,8 @@ impl Site {
 
     /// Runs `kindred PROGRAM --plaintext --output json ARGUMENTS`.
     async fn run(&self, line: &str) -> Outcome {
-        let (mut command, mut words) = (kindred().unwrap(), line.split(' '));
+        let mut command = kindred().unwrap();
+        let mut words = line.split(' ');
         command.current_dir(self.root.path()).env("KINDRED_ADDRESS", &self.addresses[0]);
         command.args(words.next()).args(["--plaintext", "--output", "json"]).args(words);
         let output = spawn_blocking(move || command.output().unwrap()).await.unwrap();
@@ -163,7 +166,8 @@ async fn devices_continue_in_a_cluster_that_takes_the_old_id() {
         site.token(&users, &phone).await;
         site.assert_signed_out(&users, &unlinked, EndReason::UserUnlinkedFromPrimary).await;
         site.assert_signed_out(&users, &deleted, EndReason::AccountDeleted).await;
-        let (device, info) = (users.new_device(), device_info("phone"));
+        let device = users.new_device();
+        let info = device_info("phone");
         let reused = client.register(&device, &deleted.account, &info, "eu", users.request_id()).await;
         assert_eq!(reused.err().and_then(|error| error.reason()), Some(Reason::AccountExists));
 
@@ -201,7 +205,8 @@ async fn gateways_follow_the_switch_and_miss_no_revocation() {
         site.switch_to("new", Some(users.cluster())).await;
         site.succeed("ctl import all").await;
         phone.auth_epoch += 1;
-        let (token, revoked) = (site.token(&users, &phone).await, site.token(&users, &companion).await);
+        let token = site.token(&users, &phone).await;
+        let revoked = site.token(&users, &companion).await;
         let position = client.unlink(&phone, &companion.session, users.request_id()).await.unwrap().position.unwrap();
         // The new log now passes the stopped gateway's position, which so looks like one after the revocation.
         while client.account(&phone.account, "").await.unwrap().applied_index <= old_index + 5 {

@@ -101,9 +101,11 @@ const IDS: [&[u8]; 8] = [b"ann", b"0x616e6e", b"-x", b"help", b"lock", b"a:b", b
 
 fn printed_ids_name_their_own_account(shell: &Shell) {
     for (index, id) in IDS.iter().enumerate() {
-        let (keys, limit) = (format!("{index}.json"), index + 10);
+        let keys = format!("{index}.json");
+        let limit = index + 10;
         let registered = shell.ok(&["phone", "--keys", &keys, "register", &format!("0x{}", hex(id))]);
-        let (printed, session) = (registered["account"].as_str().unwrap(), registered["session"].as_str().unwrap());
+        let printed = registered["account"].as_str().unwrap();
+        let session = registered["session"].as_str().unwrap();
         shell.ok(&["ctl", "account", printed, "limit", &limit.to_string()]);
         assert_eq!(shell.ok(&["phone", "--keys", &keys, "list"])["companion_limit"], limit, "{printed}");
 
@@ -119,8 +121,8 @@ fn printed_ids_name_their_own_account(shell: &Shell) {
 }
 
 fn printed_dpop_proof_verifies(shell: &Shell) {
-    let (verifier, url) =
-        (Verifier::new(&kindred_client::env::real(), dpop::Options::default()), "https://chat.example/a?b");
+    let verifier = Verifier::new(&kindred_client::env::real(), dpop::Options::default());
+    let url = "https://chat.example/a?b";
     let nonce = verifier.nonce().unwrap();
     let flags = ["--dpop-url", url, "--dpop-method", "put", "--dpop-nonce", nonce.as_str()];
     let issued = shell.ok(&[&["token", "--keys", "1.json"][..], &flags[..]].concat());

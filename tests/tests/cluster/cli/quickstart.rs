@@ -37,8 +37,8 @@ async fn example_gateway_handles_takeover_key_rotation_and_outage() {
         let mut example = Command::new(binary().unwrap().with_file_name("examples/gateway"));
         example.env("KINDRED_ADDRESS", &cluster.nodes[0].gateway).env("KINDRED_TLS", cluster.tls_dir());
         let mut example = example.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
-        let (mut devices, mut lines) =
-            (example.stdin.take().unwrap(), BufReader::new(example.stdout.take().unwrap()).lines());
+        let mut devices = example.stdin.take().unwrap();
+        let mut lines = BufReader::new(example.stdout.take().unwrap()).lines();
         let accepted = format!("accepted: ann, session {}", phone.session);
         for _ in 0..2 {
             devices.write_all(token.as_bytes()).await.unwrap();

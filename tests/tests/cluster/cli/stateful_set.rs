@@ -72,7 +72,9 @@ impl StatefulSet {
         let peers: String = peers.collect();
         let NodeProcess { name, region, gateway, peer, operations, dir, .. } = &self.nodes[ordinal];
         let regions = self.regions;
-        let (data, keys, zone) = (dir.join("data"), self.root.path().join("keys"), ordinal % 3);
+        let data = dir.join("data");
+        let keys = self.root.path().join("keys");
+        let zone = ordinal % 3;
         let config = format!(
             "[node]\nname = {name:?}\naddress = {peer:?}\nregion = {region:?}\nzone = \"z{zone}\"\n\
              data_dir = {data:?}\nworker_threads = 1\n\

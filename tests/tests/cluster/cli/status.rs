@@ -97,7 +97,8 @@ fn cluster(nodes: usize, shards: u32) -> pb::GetClusterStatusReply {
             is_heard: true,
             ..Default::default()
         };
-        let (members, leader) = ((0..nodes).map(member).collect(), wanted[0].clone());
+        let members = (0..nodes).map(member).collect();
+        let leader = wanted[0].clone();
         pb::ShardStanding { shard, region: "eu".into(), slots: 1, leader, members, wanted, ..Default::default() }
     };
     let details = |node| pb::NodeDetails { name: name(node), version: "1.0.0".into(), ..Default::default() };

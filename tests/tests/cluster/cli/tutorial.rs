@@ -30,7 +30,8 @@ async fn tutorial_commands_succeed() {
         let _group = ProcessGroup(Pid::from_raw(bash.id().unwrap().cast_signed()).unwrap());
 
         let output = bash.wait_with_output().await.unwrap();
-        let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{stdout}\n{stderr}");
         for expected in ["USER_UNLINKED_FROM_PRIMARY", "refused with exit code 3", "from amsterdam", "desktop"] {
             assert!(stdout.contains(expected), "no `{expected}` in:\n{stdout}");

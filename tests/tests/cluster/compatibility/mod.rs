@@ -74,7 +74,8 @@ async fn released_exports_are_imported() {
 
 async fn assert_export_is_imported(release: &str) {
     run_test(async {
-        let (fixtures, dev) = (Fixtures::copy(release), DevCluster::start(&["--port", "0"]).await.unwrap());
+        let fixtures = Fixtures::copy(release);
+        let dev = DevCluster::start(&["--port", "0"]).await.unwrap();
         let summary = fixtures.json(&dev, "ctl import accounts.export");
         let accounts = fixtures.answers("show").len();
         // The first release does not export the deleted account.

@@ -108,7 +108,8 @@ fn placement(shards: &[Value]) -> Vec<Value> {
 #[tokio::test]
 async fn partially_placed_shards_open_where_they_were() {
     run_long_test(3, async {
-        let (fixtures, mut set) = (Fixtures::copy(RELEASE), StatefulSet::new());
+        let fixtures = Fixtures::copy(RELEASE);
+        let mut set = StatefulSet::new();
         copy_dir(&fixtures.path("partial"), set.root.path());
         set.start_nodes(0..5);
         assert_eq!(set.wait_healthy(5)["balance"]["partial"], true);

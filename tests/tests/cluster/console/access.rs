@@ -11,10 +11,12 @@ async fn the_console_needs_an_operator_and_its_token() {
     run_test(async {
         let (cluster, client, users) = start_with_users().await;
         users.register(&client, "ann", "amsterdam").await.unwrap();
-        let (console, other) = (Console::start(&cluster).await, Console::start(&cluster).await);
+        let console = Console::start(&cluster).await;
+        let other = Console::start(&cluster).await;
         let address = &console.address;
         assert!(address.starts_with("127.0.0.1:"), "{address}");
-        let (name, other_token) = (console.cookie.split_once('=').unwrap().0, other.cookie.split_once('=').unwrap().1);
+        let name = console.cookie.split_once('=').unwrap().0;
+        let other_token = other.cookie.split_once('=').unwrap().1;
 
         for page in PAGES {
             let request = format!("GET {page}");

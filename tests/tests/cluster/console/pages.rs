@@ -27,7 +27,8 @@ async fn lookups_follow_a_pairing_and_show_users_text_as_text() {
         let console = Console::start(&cluster).await;
         let mut phone = users.register(&client, HOSTILE, "amsterdam").await.unwrap();
         let info = Device { platform: "web".into(), app_version: HOSTILE.into(), display_name: HOSTILE.into() };
-        let (device, requester) = (users.new_device(), Requester { device: info, location: "<img src=x>".into() });
+        let device = users.new_device();
+        let requester = Requester { device: info, location: "<img src=x>".into() };
         let payload = client.open(&device, &requester, users.request_id()).await.unwrap().qr_payload;
         let pending = PendingTicket { device, qr: Qr::parse(&payload).unwrap() };
 
@@ -42,7 +43,8 @@ async fn lookups_follow_a_pairing_and_show_users_text_as_text() {
         console.wait_shows(&by_id, &["The device was linked", &session.to_string()]).await;
 
         client.unlink(&phone, &session, users.request_id()).await.unwrap();
-        let (account, why) = (format!("/account?id={}", encode(HOSTILE)), "Unlinked from the primary device");
+        let account = format!("/account?id={}", encode(HOSTILE));
+        let why = "Unlinked from the primary device";
         assert_inert(&console.wait_shows(&account, &[why, ESCAPED, "The digest chain is verified"]).await);
         assert_inert(&console.wait_shows("/health", &[why, "Failure reasons"]).await);
         ctl(&cluster, &["account", &phone.account.to_string(), "delete", "--yes"]).await.unwrap().unwrap();

@@ -77,8 +77,8 @@ pub async fn assert_copied_tokens_are_useless(
     users: &TestUsers,
     default: &Sidecar,
 ) {
-    let (account, device) =
-        (AccountId::new(b"pat").unwrap(), Device::with_key_type(KeyType::P256, &[3; 32], users.cluster()));
+    let account = AccountId::new(b"pat").unwrap();
+    let device = Device::with_key_type(KeyType::P256, &[3; 32], users.cluster());
     let (mut phone, _) =
         client.register(&device, &account, &device_info("phone"), REGIONS[0], users.request_id()).await.unwrap();
     let laptop = users.link(&mut phone, client, client).await.unwrap().companion;
@@ -95,7 +95,8 @@ pub async fn assert_copied_tokens_are_useless(
         let required = ["--require-dpop", "--dpop-nonce-key", key.to_str().unwrap()];
         Sidecar::start_with(cluster, &path(name), &[&required[..], flags].concat())
     };
-    let (strict, replica) = (start("unix", &[]), start("windows", &["--introspect-cnf"]));
+    let strict = start("unix", &[]);
+    let replica = start("windows", &["--introspect-cnf"]);
     let flags = ["--no-dpop-nonce", "--dpop-origin", "https://public.example"];
     let without_nonces = Sidecar::start_with(cluster, &path("without-nonces"), &flags);
     for sidecar in [&strict, &replica, &without_nonces] {
@@ -179,9 +180,12 @@ async fn assert_grpc_checks_proofs(strict: &Sidecar, owner: &Holder, copy: &Hold
     let (code, headers) = envoy(&used).await;
     assert!(code == 200 && headers.contains_key("dpop-nonce"), "{headers:?}");
 
-    let (fresh, copied) = (owner.proof("POST", URL, nonce), copy.proof("POST", URL, nonce));
+    let fresh = owner.proof("POST", URL, nonce);
+    let copied = copy.proof("POST", URL, nonce);
     for (proof, verdict) in [(fresh, Verdict::Valid), (used, Verdict::ProofInvalid), (copied, Verdict::Malformed)] {
-        let (method, url, authorization) = ("POST".to_owned(), URL.to_owned(), authorization.clone());
+        let method = "POST".to_owned();
+        let url = URL.to_owned();
+        let authorization = authorization.clone();
         let request = CheckHttpRequest { method, url, authorization, dpop: vec![proof] };
         let reply = ChecksClient::new(strict.channel()).check_http(request).await.unwrap().into_inner();
         assert_eq!(reply.result.as_ref().unwrap().verdict(), verdict, "{reply:?}");
@@ -204,7 +208,8 @@ async fn assert_introspection_checks_proofs(strict: &Sidecar, owner: &Holder, co
 }
 
 async fn assert_revocation_is_refused(strict: &Sidecar, owner: &Holder, copy: &Holder) {
-    let (url, nonce) = (format!("http://{}/revoke", strict.oauth), nonce(strict).await);
+    let url = format!("http://{}/revoke", strict.oauth);
+    let nonce = nonce(strict).await;
     let with = |proof: String| format!("dpop: {proof}\r\n");
     for (headers, error) in [
         (String::new(), "invalid_dpop_proof"),

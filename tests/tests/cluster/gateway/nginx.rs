@@ -126,7 +126,8 @@ async fn echo(mut stream: BufReader<TcpStream>) -> std::io::Result<()> {
 
 /// Makes only this region's shard lose its quorum: gives two of its three votes to the region's nodes, and kills them.
 async fn break_quorum_of_region(cluster: &mut Cluster, region: usize) {
-    let (map, names): (_, Vec<_>) = (cluster.shard_map(), cluster.nodes.iter().map(|node| node.name.clone()).collect());
+    let map = cluster.shard_map();
+    let names: Vec<_> = cluster.nodes.iter().map(|node| node.name.clone()).collect();
     let place = async |cluster: &Cluster, shard: u32, voters: String| {
         let args = ["shard", "move", &shard.to_string(), "--to", &voters];
         wait_for("the shard to move", async || ctl(cluster, &args).await.unwrap()).await;

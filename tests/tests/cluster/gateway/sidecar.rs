@@ -53,7 +53,8 @@ impl Sidecar {
     }
 
     pub fn start_with(cluster: &Cluster, file: &Path, flags: &[&str]) -> Self {
-        let (nodes, tls) = (addresses(cluster), cluster.tls_dir());
+        let nodes = addresses(cluster);
+        let tls = cluster.tls_dir();
         let args = ["--address", nodes.as_str(), "--tls", tls.to_str().unwrap(), "--file", file.to_str().unwrap()];
         Self::spawn(&[&args[..], flags].concat())
     }

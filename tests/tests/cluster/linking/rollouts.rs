@@ -79,7 +79,8 @@ async fn rollout_and_incident_survive_the_loss_of_the_directory_leader() {
         assert_eq!(state["progress"]["waiting_for"], "incident 1 to be closed");
         assert_eq!(run(&cluster, "incident close").await["incident"]["message"], "slow");
 
-        let (client, mut accounts) = (cluster.client(&[0, 1]).unwrap(), 0..);
+        let client = cluster.client(&[0, 1]).unwrap();
+        let mut accounts = 0..;
         let state = wait_for("the rollout to complete", async || {
             let name = format!("user-{}", accounts.next().unwrap());
             let mut phone = users.register(&client, &name, "").await.unwrap();
@@ -148,7 +149,8 @@ async fn bad_policy_is_rolled_back_without_an_operator_and_ends_no_session() {
 #[tokio::test]
 async fn incident_asks_for_confirmation_on_the_command_line() {
     run_test(async {
-        let (dev, dir) = (DevCluster::start(&["--port", "0", "--recovery-wait", "1s"]).await.unwrap(), temp_dir());
+        let dev = DevCluster::start(&["--port", "0", "--recovery-wait", "1s"]).await.unwrap();
+        let dir = temp_dir();
         let expect = |code: i32, line: &str| {
             let output = dev.command().unwrap().current_dir(dir.path()).args(line.split(' ')).output().unwrap();
             let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();

@@ -88,7 +88,8 @@ async fn assert_degraded_service(cluster: &Cluster, node: usize, account: &TestA
     wait_probe(&process.operations, 200, "\"degraded\":[\"shard 1: ").await;
     let (code, keys) = get(&process.web, "/.well-known/jwks.json").await.unwrap();
     assert!(code == 200 && keys.contains("\"kid\""), "{code} {keys}");
-    let (client, phone) = (cluster.client(&[node]).unwrap(), &account.phone);
+    let client = cluster.client(&[node]).unwrap();
+    let phone = &account.phone;
     assert_eq!(validate(&client, &phone.account, &phone.session, Level::Local).await, ValidationResult::Valid);
     account.assert_valid(cluster, &[node]).await;
     let health = HealthClient::new(channel(cluster.net.clone(), &process.gateway).unwrap());

@@ -347,7 +347,8 @@ fn the_environment_overrides_the_file_and_flags_override_both() {
 fn missing_tls_section_error_lists_the_options() {
     let fixture = Fixture::new();
     let text = fixture.valid_config();
-    let (before, after) = (text.find("[tls]").unwrap(), text.find("[limits]").unwrap());
+    let before = text.find("[tls]").unwrap();
+    let after = text.find("[limits]").unwrap();
     let output = fixture.serve(&[&text[..before], &text[after..]].concat(), &[], &[]);
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(USAGE), "{stderr}");

@@ -28,7 +28,8 @@ async fn sigterm_transfers_leadership_and_exits_cleanly() {
         let others: Vec<_> = (0..REGIONS.len()).filter(|node| *node != leader).collect();
         let clients =
             [cluster.single_attempt_client(others[0]).unwrap(), cluster.single_attempt_client(others[1]).unwrap()];
-        let (verdicts, is_done) = (Verdicts::default(), AtomicBool::new(false));
+        let verdicts = Verdicts::default();
+        let is_done = AtomicBool::new(false);
         let validating = async {
             let sessions = [phone.session, companion.companion.session];
             let poll = |client| verdicts.validate_until_done(client, &phone.account, &sessions, &is_done);

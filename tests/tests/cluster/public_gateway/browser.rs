@@ -152,7 +152,8 @@ impl Net for Browser {
 #[track_caller]
 pub fn refusal<T: Debug>(result: Result<T, impl Into<kindred_client::Error>>) -> String {
     let error: kindred_client::Error = result.map_err(Into::into).unwrap_err();
-    let (reason, details) = (error.reason().map_or("no reason", Reason::name), metadata(error.status().unwrap()));
+    let reason = error.reason().map_or("no reason", Reason::name);
+    let details = metadata(error.status().unwrap());
     match details.get("credential").or(details.get("field")).or(details.get("scope")) {
         Some(subject) => format!("{reason} {subject}"),
         None => reason.to_owned(),

@@ -59,7 +59,8 @@ async fn the_owner_sees_what_the_gateway_observed_and_nothing_that_a_client_clai
         let long = format!("https://app.example.{}example", "a.".repeat(120));
         let flags = format!("{FLAGS} --allow-origin https://app.example,{long} --trusted-proxy");
         let gateway = site.gateway(&format!("{flags} 127.0.0.1")).await;
-        let (mut phone, home) = (site.register("ann").await, client_at(&gateway, "192.0.2.1"));
+        let mut phone = site.register("ann").await;
+        let home = client_at(&gateway, "192.0.2.1");
         let ghent = "Ghent, Belgium";
 
         let page = client_at(&gateway, "192.0.2.2").with("origin", "HTTPS://App.Example:443");
@@ -91,7 +92,8 @@ async fn the_owner_sees_what_the_gateway_observed_and_nothing_that_a_client_clai
 async fn the_database_follows_its_file_and_outlasts_a_bad_replacement() {
     run_test(async {
         let site = Site::start().await;
-        let (file, flags) = (site.path("places.mmdb"), format!("{FLAGS} --trusted-proxy 127.0.0.1"));
+        let file = site.path("places.mmdb");
+        let flags = format!("{FLAGS} --trusted-proxy 127.0.0.1");
         let error = site.usage_error(&flags).await;
         assert!(error.contains("places.mmdb") && error.contains("check the path"), "{error}");
         fs::File::create(&file).unwrap().set_len((1 << 30) + 1).unwrap();
@@ -100,7 +102,8 @@ async fn the_database_follows_its_file_and_outlasts_a_bad_replacement() {
 
         fs::write(&file, database("Ghent")).unwrap();
         let gateway = site.gateway(&flags).await;
-        let (mut phone, home) = (site.register("ann").await, client_at(&gateway, "192.0.2.1"));
+        let mut phone = site.register("ann").await;
+        let home = client_at(&gateway, "192.0.2.1");
         let replace = |bytes: &[u8]| {
             fs::write(site.path("new.mmdb"), bytes).unwrap();
             fs::rename(site.path("new.mmdb"), &file).unwrap();

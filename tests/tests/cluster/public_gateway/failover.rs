@@ -19,13 +19,15 @@ use crate::support::{wait_for, wait_ready, wait_unready};
 /// contains `marker`, after it has delivered that request.
 async fn unreliable_link(node: String, marker: &'static [u8]) -> (String, Arc<AtomicBool>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (address, is_armed) = (listener.local_addr().unwrap().to_string(), Arc::new(AtomicBool::new(false)));
+    let address = listener.local_addr().unwrap().to_string();
+    let is_armed = Arc::new(AtomicBool::new(false));
     let armed = is_armed.clone();
     tokio::spawn(async move {
         while let Ok((mut near, _)) = listener.accept().await {
             let (Ok(mut far), armed) = (TcpStream::connect(&node).await, armed.clone()) else { continue };
             tokio::spawn(async move {
-                let ((mut requests, mut to_gateway), (mut replies, mut to_node)) = (near.split(), far.split());
+                let (mut requests, mut to_gateway) = near.split();
+                let (mut replies, mut to_node) = far.split();
                 let forward = async {
                     let mut buffer = vec![0; 64 * 1024];
                     while let Ok(length @ 1..) = requests.read(&mut buffer).await {
@@ -51,8 +53,8 @@ async fn node_failures_and_shutdown_are_retryable() {
     run_test(async {
         let mut site = Site::start_unprotected().await;
         let phone = site.register("marked-account").await;
-        let ([dead], (link, is_armed)) =
-            (addresses(), unreliable_link(site.node.gateway.clone(), b"marked-account").await);
+        let [dead] = addresses();
+        let (link, is_armed) = unreliable_link(site.node.gateway.clone(), b"marked-account").await;
         let mut gateway =
             site.gateway(&format!("--open-registration --address {dead},{link},{}", site.node.gateway)).await;
         let browser = gateway.browser().bearer(&site.token(&phone).await);

@@ -58,7 +58,8 @@ fn frame(is_compressed: bool, message: &[u8]) -> Vec<u8> {
 async fn only_device_methods_are_reachable_even_if_the_node_allows_everything() {
     run_test(async {
         let site = Site::start_unprotected().await;
-        let (gateway, phone) = (site.gateway("--open-registration").await, site.register("ann").await);
+        let gateway = site.gateway("--open-registration").await;
+        let phone = site.register("ann").await;
         let browser = gateway.browser();
         let files = prost_types::FileDescriptorSet::decode(kindred_wire::pb::FILE_DESCRIPTOR_SET).unwrap().file;
         let mut paths: Vec<_> =
@@ -93,7 +94,8 @@ async fn only_device_methods_are_reachable_even_if_the_node_allows_everything() 
         }
 
         // Without a proof, the node would run these as an operator.
-        let (account, request_id) = (raw(phone.account.as_bytes()), raw(site.users.request_id().as_bytes()));
+        let account = raw(phone.account.as_bytes());
+        let request_id = raw(site.users.request_id().as_bytes());
         let delete = DeleteRequest { account: account.clone(), request_id: request_id.clone(), ..Default::default() };
         assert_eq!(refusal(AccountClient::new(browser.service()).delete(delete).await), "CALLER_NOT_ALLOWED");
         let unlink =
@@ -158,7 +160,8 @@ async fn origins_and_forwarding_headers_are_believed_only_as_configured() {
 async fn assert_sizes_are_limited(gateway: &Gateway) {
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     gzip.write_all(&vec![0; 4 << 20]).unwrap();
-    let (bomb, large) = (frame(true, &gzip.finish().unwrap()), frame(false, &vec![0; 1 << 20]));
+    let bomb = frame(true, &gzip.finish().unwrap());
+    let large = frame(false, &vec![0; 1 << 20]);
     for browser in [gateway.browser(), gateway.browser().http2()] {
         let chunks: Vec<_> = large.chunks(8_192).map(|chunk| Ok::<_, Status>(Frame::data(raw(chunk)))).collect();
         let chunked = post(GET_CLUSTER, "").map(|_| Body::new(StreamBody::new(futures::stream::iter(chunks))));
@@ -181,7 +184,8 @@ async fn assert_sizes_are_limited(gateway: &Gateway) {
 
 /// Sends `bytes` and returns all that arrives until the gateway closes the connection.
 async fn read_until_closed(gateway: &Gateway, bytes: &str) -> String {
-    let (mut stream, mut response) = (TcpStream::connect(&gateway.address).await.unwrap(), Vec::new());
+    let mut stream = TcpStream::connect(&gateway.address).await.unwrap();
+    let mut response = Vec::new();
     let _ = stream.write_all(bytes.as_bytes()).await;
     let _ = stream.read_to_end(&mut response).await;
     String::from_utf8_lossy(&response).into_owned()
@@ -211,7 +215,8 @@ async fn sizes_connections_streams_and_rates_are_limited() {
             .map(|client| gateway.browser().with("x-forwarded-for", client).bearer(&token));
         let first_watch = first.watch(&phone, 1).await.unwrap();
         assert_eq!(refusal(second.watch(&phone, 1).await), "RATE_LIMITED device");
-        let (bob, cy) = (site.register("bob").await, site.register("cy").await);
+        let bob = site.register("bob").await;
+        let cy = site.register("cy").await;
         let from = |client, token: String| gateway.browser().with("x-forwarded-for", client).bearer(&token);
         // Sessions behind one address have a watch each, and watches never hold back a call.
         let second_watch = from("192.0.2.1", site.token(&bob).await).http2().watch(&bob, 1).await.unwrap();
@@ -301,7 +306,8 @@ fn issue_certificate(site: &Site) -> rcgen::Certificate {
 async fn every_protocol_works_with_and_without_tls() {
     run_test(async {
         let site = Site::start().await;
-        let (mut phone, certificate) = (site.register("ann").await, issue_certificate(&site));
+        let mut phone = site.register("ann").await;
+        let certificate = issue_certificate(&site);
         let plain =
             site.gateway("--open-registration --max-requests-per-address 20000 --trusted-proxy 127.0.0.1").await;
         let secure = site.gateway("--open-registration --public-certificate public.pem --public-key public.key").await;

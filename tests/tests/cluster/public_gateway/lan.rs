@@ -66,7 +66,8 @@ impl Network {
     async fn start(&self, flags: &[&str]) -> (Child, String) {
         let mut command = Command::from(self.kindred());
         let mut child = command.arg("dev").args(flags).stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
-        let (mut stdout, mut text) = (BufReader::new(child.stdout.take().unwrap()), String::new());
+        let mut stdout = BufReader::new(child.stdout.take().unwrap());
+        let mut text = String::new();
         while !text.contains("Ctrl-C stops") {
             assert_ne!(stdout.read_line(&mut text).await.unwrap(), 0, "`kindred dev` exited early: {text}");
         }
@@ -164,17 +165,20 @@ async fn link_from_cli(network: &Network, data: &Path, users: &TestUsers) {
 #[tokio::test]
 async fn a_phone_links_a_browser_and_reaches_only_the_gateway() {
     run_test(async {
-        let (network, dir) = (Network::create().await, temp_dir());
+        let network = Network::create().await;
+        let dir = temp_dir();
         let flags = ["--lan", "--data", dir.path().to_str().unwrap()];
         let (mut dev, text) = network.start(&[&flags[..], &["--lan-port", "7450"]].concat()).await;
         assert!(text.contains(WARNING), "{text}");
         assert_eq!(decode_qr(&text), PHONE_URL);
-        let (file, fingerprint) = (printed(&text, "certificate"), printed(&text, "SHA-256"));
+        let file = printed(&text, "certificate");
+        let fingerprint = printed(&text, "SHA-256");
         let certificate = CertificateDer::from_pem_file(file).unwrap();
         assert_eq!(fingerprint.replace(':', "").to_lowercase(), hex(&sha256(&[&certificate[..]]).0));
 
         let phone = Browser::new(LAN).inside(&network.phone).trusting_for(COMPUTER, &certificate);
-        let (phone, local) = (phone.with("origin", &format!("https://{LAN}")), network.local_browser());
+        let phone = phone.with("origin", &format!("https://{LAN}"));
+        let local = network.local_browser();
         let (status, page) = fetch(&phone, "GET", "/phone", "").await;
         assert!(status == StatusCode::OK && page.contains("<script"), "{status} {page}");
         let users = TestUsers::new(&phone.client()).await.unwrap();
@@ -185,7 +189,8 @@ async fn a_phone_links_a_browser_and_reaches_only_the_gateway() {
         assert!(dev.wait().await.unwrap().success());
 
         // After a restart the phone finds the same origin and certificate.
-        let (mut kindred, log) = (network.kindred(), dir.path().join("stderr"));
+        let mut kindred = network.kindred();
+        let log = dir.path().join("stderr");
         kindred.stderr(File::create(&log).unwrap());
         let dev = DevCluster::start_as(kindred, &flags).await.unwrap();
         let expected = json!({

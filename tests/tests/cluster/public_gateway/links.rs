@@ -31,13 +31,17 @@ async fn a_device_is_linked_through_an_https_link() {
     run_test(async {
         let site = Site::start().await;
         let gateway = site.gateway("--open-registration --link-url https://link.example").await;
-        let (client, mut phone, users) = (gateway.browser().client(), site.register("ann").await, &site.users);
-        let (device, requester) = (users.new_device(), Requester::default());
+        let client = gateway.browser().client();
+        let mut phone = site.register("ann").await;
+        let users = &site.users;
+        let device = users.new_device();
+        let requester = Requester::default();
 
         let link = client.open(&device, &requester, users.request_id()).await.unwrap().qr_payload;
         assert!(link.starts_with("https://link.example/#kindred://link/1?r="), "{link}");
         let qr = Qr::parse(&link).unwrap();
-        let (ticket, mut offers) = (qr.ticket().unwrap(), Vec::new());
+        let ticket = qr.ticket().unwrap();
+        let mut offers = Vec::new();
         for watcher in [&client, &site.operator] {
             let first = watcher.watch_ticket_as(&device, &ticket, users.request_id()).next().await.unwrap();
             let Some(Event::Offered(offered)) = first.unwrap().event else { panic!("the ticket is not on offer") };

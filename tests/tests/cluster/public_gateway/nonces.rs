@@ -19,8 +19,10 @@ use super::site::Site;
 async fn open_watch_and_scan_are_each_signed_once() {
     run_test(async {
         let site = Site::start().await;
-        let (gateway, mut phone) = (site.gateway("--open-registration").await, site.register("ann").await);
-        let (client, laptop) = (gateway.browser().client(), Device::new(&env::real().random(), phone.device.cluster()));
+        let gateway = site.gateway("--open-registration").await;
+        let mut phone = site.register("ann").await;
+        let client = gateway.browser().client();
+        let laptop = Device::new(&env::real().random(), phone.device.cluster());
         let opened = client.open(&laptop, &Requester::default(), site.users.request_id()).await.unwrap();
         let ticket = Qr::parse(&opened.qr_payload).unwrap().ticket().unwrap();
         let mut watch = client.watch_ticket_as(&laptop, &ticket, site.users.request_id()).after_open();
@@ -51,7 +53,8 @@ async fn accounts_of_one_shard_share_a_nonce() {
             let request = GetNonceRequest { subject: Some(Subject::Account(raw(account))), ..Default::default() };
             NoncesClient::new(gateway.browser().service()).get_nonce(request).await
         };
-        let (cluster, mut nonces) = (site.register("ann").await.device.cluster(), BTreeSet::new());
+        let cluster = site.register("ann").await.device.cluster();
+        let mut nonces = BTreeSet::new();
         for number in 0..60 {
             let reply = ask(&[number]).await.unwrap().into_inner();
             assert_eq!(reply.cluster, raw(cluster.as_bytes()));

@@ -93,7 +93,8 @@ async fn the_node_limits_the_address_that_the_gateway_saw() {
 async fn a_confirmation_reaches_the_node_during_an_incident() {
     run_test(async {
         let site = Site::start().await;
-        let (gateway, mut phone) = (site.gateway("--open-registration").await, site.register("ann").await);
+        let gateway = site.gateway("--open-registration").await;
+        let mut phone = site.register("ann").await;
         site.link(&mut phone).await;
         let id = open_incident(&site).await.to_string();
         let confirming = |id: &str| gateway.browser().with("kindred-confirm-incident", id).client();
@@ -121,7 +122,8 @@ async fn needs_number(site: &Site, phone: &mut LinkedDevice, companion: &Browser
 async fn a_policy_can_compare_the_locations_of_both_devices() {
     run_test(async {
         let site = Site::start().await;
-        let (gateway, mut phone) = (site.gateway(PROXIED).await, site.register("ann").await);
+        let gateway = site.gateway(PROXIED).await;
+        let mut phone = site.register("ann").await;
         let plan = admin::RolloutPlan {
             policy: Some(admin::LinkingPolicy {
                 step_up: admin::StepUp::DifferentContext.into(),

@@ -58,7 +58,8 @@ impl SigningKey {
 /// Serves the returned document on loopback, until the test's runtime ends.
 async fn serve_jwks(document: String) -> (String, Arc<Mutex<String>>) {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (url, document) = (format!("http://{}/jwks", listener.local_addr().unwrap()), Arc::new(Mutex::new(document)));
+    let url = format!("http://{}/jwks", listener.local_addr().unwrap());
+    let document = Arc::new(Mutex::new(document));
     let served = document.clone();
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
@@ -77,19 +78,22 @@ fn id(account: &str) -> AccountId {
 
 /// Registers `account`, and asks for a home region that does not exist.
 async fn register(site: &Site, browser: &Browser, account: &str) -> Result<String, Error> {
-    let (device, request) = (site.users.new_device(), site.users.request_id());
+    let device = site.users.new_device();
+    let request = site.users.request_id();
     let (linked, _) = browser.client().register(&device, &id(account), &device_info("phone"), "mars", request).await?;
     Ok(linked.home_region)
 }
 
 async fn recover(site: &Site, browser: &Browser, account: &str) -> Result<(), Error> {
-    let (device, request) = (site.users.new_device(), site.users.request_id());
+    let device = site.users.new_device();
+    let request = site.users.request_id();
     browser.client().start_recovery(&device, &id(account), &device_info("phone"), false, request).await.map(drop)
 }
 
 /// Sends a Register with the accounts of the request and of its proof as given, without retries.
 async fn register_once(site: &Site, browser: &Browser, account: &str, signed: &str) -> String {
-    let (device, info) = (site.users.new_device(), device_info("phone"));
+    let device = site.users.new_device();
+    let info = device_info("phone");
     let request = RegisterRequest {
         proof: Some(device.sign_register(site.users.request_id(), &id(signed), &info)),
         account: raw(account.as_bytes()),
@@ -101,7 +105,8 @@ async fn register_once(site: &Site, browser: &Browser, account: &str, signed: &s
 }
 
 fn invalid_jwts(key: &SigningKey) -> Vec<(&'static str, String)> {
-    let (now, good) = (get_current_timestamp(), key.jwt(json!({})));
+    let now = get_current_timestamp();
+    let good = key.jwt(json!({}));
     let mut header = key.header.clone();
     header.alg = Algorithm::HS256;
     let symmetric = SigningKey { header, key: EncodingKey::from_secret(key.jwks().as_bytes()).unwrap() };
@@ -137,12 +142,13 @@ fn invalid_jwts(key: &SigningKey) -> Vec<(&'static str, String)> {
 #[tokio::test]
 async fn register_and_recovery_need_the_owners_jwt() {
     run_test(async {
-        let (site, key) = (Site::start().await, SigningKey::new("first"));
+        let site = Site::start().await;
+        let key = SigningKey::new("first");
         let (url, jwks) = serve_jwks(key.jwks()).await;
         let gateway = site.gateway(&format!("{PROVIDER} --jwks {url}")).await;
         gateway.wait_metric("kindred_gateway_jwks_loads_total", r#"outcome="ok""#, 1.0).await;
-        let (browser, good) =
-            (gateway.browser(), key.jwt(json!({ "aud": ["other", "kindred"], "auth_time": get_current_timestamp() })));
+        let browser = gateway.browser();
+        let good = key.jwt(json!({ "aud": ["other", "kindred"], "auth_time": get_current_timestamp() }));
         assert_eq!(refusal(register(&site, &browser, "ann").await), INVALID);
         for (what, jwt) in invalid_jwts(&key) {
             assert_eq!(refusal(register(&site, &browser.bearer(&jwt), "ann").await), INVALID, "{what}");
@@ -169,7 +175,8 @@ async fn register_and_recovery_need_the_owners_jwt() {
         recover(&site, &browser.bearer(&good), "ann").await.unwrap();
         assert!(site.operator.sessions(&id("ann"), "").await.unwrap().recovery.is_some());
 
-        let (ann, old_login) = (id("ann"), browser.bearer(&key.jwt(json!({ "auth_time": now - 2 }))));
+        let ann = id("ann");
+        let old_login = browser.bearer(&key.jwt(json!({ "auth_time": now - 2 })));
         let operator = Operator { client: &site.operator, account: &ann, request: site.users.request_id() };
         operator.sign_out_primary(true).await.unwrap();
         let refused = recover(&site, &old_login, "ann").await;
@@ -193,7 +200,8 @@ async fn register_and_recovery_need_the_owners_jwt() {
 #[tokio::test]
 async fn ownership_must_be_configured_and_fails_closed() {
     run_test(async {
-        let (site, key) = (Site::start().await, SigningKey::new("first"));
+        let site = Site::start().await;
+        let key = SigningKey::new("first");
         for (flags, hint) in [
             (String::new(), "--open-registration"),
             (PROVIDER.to_owned(), "--jwks"),

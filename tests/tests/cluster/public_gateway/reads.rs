@@ -30,7 +30,8 @@ fn by_id(device: &LinkedDevice) -> Which {
 }
 
 fn validate_by_ids(device: &LinkedDevice) -> pb::ValidateRequest {
-    let (account, session) = (raw(device.account.as_bytes()), raw(device.session.as_bytes()));
+    let account = raw(device.account.as_bytes());
+    let session = raw(device.session.as_bytes());
     pb::ValidateRequest { account, session, ..Default::default() }
 }
 
@@ -42,7 +43,8 @@ fn reconcile(device: &LinkedDevice, viewed: &LinkedDevice, seq: u64) -> pb::Reco
 
 /// Makes every read about `subject`, whose token is `token`, and asserts that each fails with `expected`.
 async fn assert_reads_fail(browser: &Browser, subject: &LinkedDevice, token: &str, expected: &str) {
-    let (client, account) = (browser.client(), &subject.account);
+    let client = browser.client();
+    let account = &subject.account;
     let refusals = [
         refusal(client.account(account, "").await),
         refusal(browser.list(subject).await),
@@ -70,12 +72,15 @@ async fn a_live_session_reads_its_account_and_an_ended_one_only_its_tombstone() 
     run_test(async {
         let site = Site::start().await;
         let gateway = site.gateway("--open-registration").await;
-        let (mut phone, stranger, anonymous) =
-            (site.register("ann").await, site.register("bob").await, gateway.browser());
+        let mut phone = site.register("ann").await;
+        let stranger = site.register("bob").await;
+        let anonymous = gateway.browser();
         let laptop =
             site.users.link(&mut phone, &anonymous.client(), &anonymous.http2().client()).await.unwrap().companion;
-        let (phone_token, laptop_token) = (site.token(&phone).await, site.token(&laptop).await);
-        let (as_phone, as_laptop) = (anonymous.http2().bearer(&phone_token), anonymous.bearer(&laptop_token));
+        let phone_token = site.token(&phone).await;
+        let laptop_token = site.token(&laptop).await;
+        let as_phone = anonymous.http2().bearer(&phone_token);
+        let as_laptop = anonymous.bearer(&laptop_token);
 
         let stranger_token = site.token(&stranger).await;
         let forged =
@@ -169,11 +174,13 @@ async fn a_stolen_token_is_useless_where_dpop_is_required() {
         let flags = "--open-registration --require-dpop --dpop-nonce-key nonce.key";
         let first = site.gateway(&format!("{flags} --trusted-proxy 127.0.0.1")).await;
         let second = site.gateway(&format!("{flags} --public-url https://other.example,https://link.example")).await;
-        let (mut phone, thief) = (site.register("ann").await, site.register("bob").await);
+        let mut phone = site.register("ann").await;
+        let thief = site.register("bob").await;
         let laptop = site.link(&mut phone).await;
         let p256 = Device::with_key_type(KeyType::P256, &[7; 32], site.users.cluster());
         let (laptop, _) = site.operator.rotate_key(&laptop, &p256, site.users.request_id()).await.unwrap();
-        let (token, list) = (site.token(&laptop).await, format!("https://link.example{LIST}"));
+        let token = site.token(&laptop).await;
+        let list = format!("https://link.example{LIST}");
         // As a proxy that terminates TLS would send it.
         let proxied = first.browser().with("host", "link.example").with("x-forwarded-proto", "https");
 
@@ -200,7 +207,8 @@ async fn a_stolen_token_is_useless_where_dpop_is_required() {
             refusal(with_proof(&proxied, &thief, &token, &list).await.list(&laptop).await),
             "PROOF_INVALID token"
         );
-        let (unlink, thief_token) = (format!("https://link.example{UNLINK}"), site.token(&thief).await);
+        let unlink = format!("https://link.example{UNLINK}");
+        let thief_token = site.token(&thief).await;
         for browser in
             [proxied.clone(), proxied.bearer(&token), with_proof(&proxied, &thief, &thief_token, &unlink).await]
         {
@@ -222,7 +230,9 @@ async fn a_stolen_token_is_useless_where_dpop_is_required() {
 async fn linked_has_a_listing_only_where_list_sessions_is_allowed() {
     run_test(async {
         let site = Site::start().await;
-        let (mut phone, laptop, users) = (site.register("ann").await, site.users.new_device(), &site.users);
+        let mut phone = site.register("ann").await;
+        let laptop = site.users.new_device();
+        let users = &site.users;
         let opened = site.operator.open(&laptop, &Default::default(), users.request_id()).await.unwrap();
         site.operator.scan_payload(&mut phone, &opened.qr_payload, users.request_id()).await.unwrap();
         let ticket = TicketId::from_slice(&opened.ticket).unwrap();

@@ -41,7 +41,8 @@ impl Site {
     }
 
     async fn start_with(is_plaintext: bool, settings: &str) -> Self {
-        let (dir, [gateway, node, operations, web]) = (temp_dir(), addresses());
+        let dir = temp_dir();
+        let [gateway, node, operations, web] = addresses();
         for line in ["keys new --regions eu --out keys", "certificates --nodes a --out tls"] {
             let output = kindred().unwrap().args(line.split(' ')).current_dir(dir.path()).output().unwrap();
             assert!(output.status.success(), "{output:?}");

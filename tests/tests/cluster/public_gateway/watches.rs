@@ -51,7 +51,8 @@ async fn assert_sign_out_arrives(site: &Site, gateway: &super::site::Gateway, ph
 async fn watches_share_one_stream_to_the_node() {
     run_test(async {
         let site = Site::start().await;
-        let (gateway, mut phone) = (site.gateway("--open-registration").await, site.register("ann").await);
+        let gateway = site.gateway("--open-registration").await;
+        let mut phone = site.register("ann").await;
         let browser = gateway.browser().bearer(&site.token(&phone).await);
         let mut watches = join_all((0..10).map(|_| async { browser.watch(&phone, 1).await.unwrap() })).await;
         assert_sign_out_arrives(&site, &gateway, &mut phone).await;
@@ -74,7 +75,8 @@ async fn watches_share_one_stream_to_the_node() {
 async fn a_watch_outlasts_the_connections_to_its_node_and_misses_no_change_or_heartbeat() {
     run_test(async {
         let site = Site::start_configured("limits = { connection_age = '1s', connection_grace = '1s' }").await;
-        let (gateway, mut phone) = (site.gateway("--open-registration").await, site.register("ann").await);
+        let gateway = site.gateway("--open-registration").await;
+        let mut phone = site.register("ann").await;
         let mut watch = gateway.browser().bearer(&site.token(&phone).await).watch(&phone, 1).await.unwrap();
         for version in [2, 3] {
             let before = calls(&site, MULTIPLEX).await;
@@ -94,7 +96,8 @@ async fn a_watch_outlasts_the_connections_to_its_node_and_misses_no_change_or_he
 async fn a_caller_that_asks_for_no_records_gets_none_but_loses_its_watch_with_its_key() {
     run_test(async {
         let site = Site::start().await;
-        let (gateway, phone) = (site.gateway("--open-registration").await, site.register("ann").await);
+        let gateway = site.gateway("--open-registration").await;
+        let phone = site.register("ann").await;
         let browser = gateway.browser().bearer(&site.token(&phone).await);
         let request = WatchAccountRequest {
             account: raw(phone.account.as_bytes()),
@@ -125,7 +128,8 @@ async fn node_without_multiplexing(node: &str) -> String {
     let address = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let (io, service) = (TokioIo::new(stream), TowerToHyperService::new(service.clone()));
+            let io = TokioIo::new(stream);
+            let service = TowerToHyperService::new(service.clone());
             tokio::spawn(hyper::server::conn::http2::Builder::new(TokioExecutor::new()).serve_connection(io, service));
         }
     });

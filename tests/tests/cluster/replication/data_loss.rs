@@ -190,7 +190,8 @@ async fn wait_listening(cluster: &Cluster, node: usize) {
 
 /// Waits until the node has created its replicas, by bootstrapping or by joining.
 async fn wait_replicas(cluster: &Cluster, node: usize) {
-    let (node, count) = (&cluster.nodes[node], cluster.shard_map().shards().len());
+    let node = &cluster.nodes[node];
+    let count = cluster.shard_map().shards().len();
     wait_for(&format!("{} to have replicas", node.name), async || {
         let replicas = node.status().await?;
         if replicas.len() == count { Ok(()) } else { Err(format!("{replicas:?}")) }
@@ -210,8 +211,9 @@ async fn assert_stays_unavailable(cluster: &Cluster, users: &TestUsers, account:
 
 async fn assert_all_calls_refused(cluster: &Cluster, users: &TestUsers, account: &TestAccount, nodes: &[usize]) {
     let checks = nodes.iter().map(|node| async {
-        let (client, phone, name) =
-            (cluster.single_attempt_client(*node).unwrap(), &account.phone, &cluster.nodes[*node].name);
+        let client = cluster.single_attempt_client(*node).unwrap();
+        let phone = &account.phone;
+        let name = &cluster.nodes[*node].name;
         let verdicts = account.sessions.iter().map(async |session| {
             let result = validate(&client, &phone.account, session, Level::Linearizable).await;
             assert!(matches!(&result, ValidationResult::Undetermined(_)), "{session} through {name}: {result:?}");

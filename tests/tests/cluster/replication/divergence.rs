@@ -29,7 +29,8 @@ async fn node_from_an_older_copy_is_rebuilt_under_new_ids() {
     run_test(async {
         let (mut cluster, all, users) = start_with_users().await;
         let mut account = TestAccount::new(users.register(&all, "ann", REGIONS[0]).await.unwrap());
-        let (data, copy) = (cluster.nodes[2].dir.join("data"), cluster.root().join("copy"));
+        let data = cluster.nodes[2].dir.join("data");
+        let copy = cluster.root().join("copy");
         cluster.nodes[2].kill();
         assert!(Command::new("cp").arg("-a").args([&data, &copy]).status().unwrap().success());
         cluster.nodes[2].spawn().unwrap();
@@ -84,8 +85,10 @@ async fn replica_that_lost_an_unlink_is_rebuilt() {
         let (mut cluster, all, users) = start_with_users().await;
         let mut account = TestAccount::new(users.register(&all, "ann", REGIONS[2]).await.unwrap());
         account.link(&users, &cluster, &[0, 1, 2], &[0, 1, 2]).await;
-        let (id, unlinked) = (account.phone.account.clone(), account.sessions.remove(1));
-        let (shard, data) = (cluster.shard_map().regions[2].shards[0].0, cluster.nodes[2].dir.join("data"));
+        let id = account.phone.account.clone();
+        let unlinked = account.sessions.remove(1);
+        let shard = cluster.shard_map().regions[2].shards[0].0;
+        let data = cluster.nodes[2].dir.join("data");
         let key = |key| keys::state(shard, 1, &key);
         cluster.wait_converged(&[0, 1, 2]).await.unwrap();
         let store = RocksEngine::open_read_only(&data).unwrap().unwrap();
@@ -108,7 +111,8 @@ async fn replica_that_lost_an_unlink_is_rebuilt() {
         assert_eq!(validate(&client, &id, &unlinked, Level::Local).await, ValidationResult::SignedOut);
         account.assert_valid(&cluster, &[2]).await;
         let ids = |all: &[Replicas]| all.iter().flat_map(Replicas::values).map(|r| r.replica).collect::<Vec<_>>();
-        let (before, after) = (ids(&before), ids(&cluster.wait_converged(&[0, 1, 2]).await.unwrap()));
+        let before = ids(&before);
+        let after = ids(&cluster.wait_converged(&[0, 1, 2]).await.unwrap());
         assert_eq!(after.iter().filter(|id| !before.contains(id)).count(), 1, "only that replica is rebuilt");
     })
     .await;

@@ -48,7 +48,8 @@ async fn node_that_keeps_crashing_is_named_and_gets_no_leadership() {
     run_test(async {
         let mut cluster = start_with_stable_leaders().await;
         cluster.nodes[0].kill();
-        let (home, name) = (cluster.shard_map().regions[0].shards[0].0.0, &cluster.nodes[0].name);
+        let home = cluster.shard_map().regions[0].shards[0].0.0;
+        let name = &cluster.nodes[0].name;
         let another_leads = async || {
             let leader = cluster.nodes[1].status().await?.get(&home).map(|it| it.leader.clone()).unwrap_or_default();
             if leader.is_empty() || leader == *name { Err(format!("`{leader}` leads")) } else { Ok(()) }

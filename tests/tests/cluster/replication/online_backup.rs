@@ -57,7 +57,8 @@ fn operator(cluster: &Cluster, node: usize) -> Client {
 
 async fn try_backup(cluster: &Cluster, node: usize) -> Result<Backup, Error> {
     let client = operator(cluster, node).with_retry_policy(RetryPolicy { attempts: 1, ..RetryPolicy::default() });
-    let (mut stream, mut messages) = (client.take_backup().await?, Vec::new());
+    let mut stream = client.take_backup().await?;
+    let mut messages = Vec::new();
     while let Some(message) = stream.next().await? {
         messages.push(message);
     }
@@ -95,7 +96,8 @@ fn data_dir(cluster: &Cluster, node: usize) -> PathBuf {
 
 /// Restores into a scratch disk and returns each account's sessions. Asserts that no account is in two shards.
 fn restored_sessions(cluster: &Cluster, backup: &[TakeBackupReply]) -> BTreeMap<AccountId, Vec<SessionId>> {
-    let (disk, mut found) = (SimEngine::new(), BTreeMap::new());
+    let disk = SimEngine::new();
+    let mut found = BTreeMap::new();
     let report = restore(&*disk, backup, &target(cluster, "scratch")).unwrap();
     let map = disaster_recovery::latest_map(&[&*disk], &cluster.shard_map()).unwrap();
     for (shard, _) in map.shards() {
@@ -119,7 +121,8 @@ fn has_record(backup: &[TakeBackupReply], shard: ShardId, key: &Key) -> bool {
 
 /// Stops [`TAKER`]'s replica of a region's shard from applying entries, until the result is dropped.
 async fn make_lag(cluster: &Cluster, users: &TestUsers, region: usize, name: &str) -> Streaming<Reached> {
-    let (home, abroad) = (cluster.client(&[region]).unwrap(), cluster.client(&[1 - region]).unwrap());
+    let home = cluster.client(&[region]).unwrap();
+    let abroad = cluster.client(&[1 - region]).unwrap();
     let mut phone = users.register(&home, name, REGIONS[region]).await.unwrap();
     let mut points = PointsClient::new(channel(cluster.net.clone(), &cluster.nodes[TAKER].gateway).unwrap());
     let hold = HoldRequest { point: "link.applied".into(), account: name.to_owned().into() };
@@ -168,7 +171,8 @@ async fn backup_keeps_an_account_that_moves_to_a_shard_already_read() {
         for round in 0..20 {
             let mut ann = TestAccount::new(users.register(&all, &format!("ann{round}"), REGIONS[0]).await.unwrap());
             ann.link(&users, &cluster, &[0], &[0]).await;
-            let (id, lag) = (&ann.phone.account, make_lag(&cluster, &users, 0, &format!("bob{round}")).await);
+            let id = &ann.phone.account;
+            let lag = make_lag(&cluster, &users, 0, &format!("bob{round}")).await;
             let both = select(Box::pin(try_backup(&cluster, TAKER)), Box::pin(try_backup(&cluster, TAKER)));
             let (refused, waiting) = both.await.factor_first();
             assert_eq!(refused.unwrap_err().reason(), Some(Reason::Overloaded), "one backup at a time");
@@ -203,7 +207,8 @@ async fn backup_keeps_an_account_that_leaves_a_slot_before_the_slot_migrates() {
         ctl(&cluster, &["shard", "split", "100"]).await.unwrap().unwrap();
         // The lowest slots migrate first.
         let ann = TestAccount::new(users.register(&all, &name_in(512..520), REGIONS[0]).await.unwrap());
-        let (client, lag) = (operator(&cluster, 0), make_lag(&cluster, &users, 0, &name_in(0..512)).await);
+        let client = operator(&cluster, 0);
+        let lag = make_lag(&cluster, &users, 0, &name_in(0..512)).await;
         let both = select(Box::pin(try_backup(&cluster, TAKER)), Box::pin(try_backup(&cluster, TAKER)));
         let (_, waiting) = both.await.factor_first();
         move_account(&client, &users, &ann.phone.account, REGIONS[1]).await;
@@ -234,7 +239,8 @@ fn backup_of_maps(source: &ShardMap, split: &ShardMap) -> Backup {
         shards: [1, SOURCE.0, SPLIT.0].map(|shard| BackupShard { shard, term: 1, index: 1 }).into(),
         ..BackupHeader::default()
     };
-    let (mut parts, mut trailer) = (vec![Part::Header(header)], BackupTrailer::default());
+    let mut parts = vec![Part::Header(header)];
+    let mut trailer = BackupTrailer::default();
     for (shard, map) in [(SOURCE, source), (SPLIT, split)] {
         let key = keys::state(shard, 0, &Key::Map).split_off(keys::state_range(shard, 0).0.len());
         let record = BackupRecord { key: key.into(), value: codec::encode_record(&Record::Map(Box::new(map.clone()))) };
@@ -269,7 +275,8 @@ async fn backups_during_moves_and_a_split_have_every_account_once() {
             let phone = users.register(&all, &format!("a{number}"), REGIONS[0]).await.unwrap();
             expected.insert(phone.account, vec![phone.session]);
         }
-        let (client, is_done) = (operator(&cluster, 0), Cell::new(false));
+        let client = operator(&cluster, 0);
+        let is_done = Cell::new(false);
         let keep_moving = async |account: &AccountId| {
             for region in REGIONS.iter().cycle().skip(1).take_while(|_| !is_done.get()) {
                 move_account(&client, &users, account, region).await;
@@ -333,7 +340,8 @@ async fn devices_and_gateways_continue_after_a_restore() {
         let mut ann = TestAccount::new(users.register(&all, "ann", REGIONS[1]).await.unwrap());
         ann.link(&users, &cluster, &[0], &[0]).await;
         let stolen = users.link(&mut ann.phone, &all, &all).await.unwrap().companion;
-        let (phone_token, stolen_token) = (token(&all, &users, &ann.phone).await, token(&all, &users, &stolen).await);
+        let phone_token = token(&all, &users, &ann.phone).await;
+        let stolen_token = token(&all, &users, &stolen).await;
         wait_gateway(&gateway, &stolen_token, |verdict| matches!(verdict, Verdict::Valid(_))).await;
         let backup = backup(&cluster, TAKER).await;
 
@@ -388,7 +396,8 @@ async fn interrupted_restore_is_not_served_and_can_be_repeated_under_a_new_name(
         cluster.kill_all();
         cluster.add(REGIONS[0], 0).unwrap();
         cluster.nodes[3].kill();
-        let (dir, to) = (data_dir(&cluster, 3), target(&cluster, &cluster.nodes[3].name));
+        let dir = data_dir(&cluster, 3);
+        let to = target(&cluster, &cluster.nodes[3].name);
         let _ = std::fs::remove_dir_all(&dir);
 
         let summary = restore::verify_backup(messages(&backup)).unwrap();
@@ -439,7 +448,8 @@ async fn damaged_backup_or_wrong_configuration_is_refused_before_writing() {
     run_test(async {
         let (mut cluster, all, users) = start_with_users().await;
         users.register(&all, "ann", REGIONS[1]).await.unwrap();
-        let (good, to) = (backup(&cluster, TAKER).await, target(&cluster, "a"));
+        let good = backup(&cluster, TAKER).await;
+        let to = target(&cluster, "a");
         cluster.kill_all();
         assert_eq!(restore::verify_backup(messages(&good)).unwrap().accounts, 1);
         (1..good.len()).for_each(|kept| assert_refused(&good[..kept], &to, "truncated"));

@@ -101,7 +101,8 @@ fn roles(identity: impl Fn(&str) -> String) -> String {
 async fn check_roles(cluster: &mut CustomCluster, identity: impl Fn(&str) -> String) {
     cluster.configure(0, 1, "manual", &format!("directory = 'node'\n{}", roles(&identity)));
     cluster.nodes[0].spawn().unwrap();
-    let (node, address) = (identity("node"), &cluster.nodes[0].gateway);
+    let node = identity("node");
+    let address = &cluster.nodes[0].gateway;
     let flags = |role: &str| {
         format!(
             "--cacert {role}/ca.crt --cert {role}/tls.crt --key {role}/tls.key --server-identity {node} \
@@ -188,7 +189,8 @@ async fn refusals_name_the_identities_and_the_setting() {
         SPIRE.issue(&root, "other", "other");
         cluster.nodes[0].spawn().unwrap();
         cluster.wait_ready().await;
-        let (address, node) = (&cluster.nodes[0].gateway, SPIRE.identity("node"));
+        let address = &cluster.nodes[0].gateway;
+        let node = SPIRE.identity("node");
         let list = format!("ctl node list --address {address} --server-identity {node} --timeout 2s");
         cluster.time_out(&format!("{list} --tls other"), &["refused this client's certificate"]).await;
         let line = wait_logged(&cluster.nodes[0], "spiffe://example.org/kindred/other").await;

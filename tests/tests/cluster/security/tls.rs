@@ -34,7 +34,8 @@ async fn health(net: &Arc<dyn Net>, address: &str) -> Result<(), Status> {
 async fn certificate_grants_only_its_role() {
     run_test(async {
         let cluster = start().await;
-        let (dir, gateway) = (cluster.tls_dir(), &cluster.nodes[0].gateway);
+        let dir = cluster.tls_dir();
+        let gateway = &cluster.nodes[0].gateway;
         for holder in ["gateway", "operator"] {
             cluster_id(&net(&dir, holder), gateway).await.unwrap();
         }
@@ -138,7 +139,8 @@ async fn ca_rotation_does_not_interrupt_a_watch() {
 async fn sighup_reload_rejects_a_mismatched_key() {
     run_test(async {
         let cluster = start().await;
-        let (dir, node) = (cluster.tls_dir(), &cluster.nodes[0]);
+        let dir = cluster.tls_dir();
+        let node = &cluster.nodes[0];
         let key = dir.join(format!("{}.key", node.name));
         let good = std::fs::read(&key).unwrap();
         std::fs::copy(dir.join("gateway.key"), &key).unwrap();

@@ -39,11 +39,13 @@ fn mutual_tls(dir: &std::path::Path) -> TlsAcceptor {
     let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     std::fs::write(dir.join("tls.crt"), format!("\u{feff}{}", made.cert.pem())).unwrap();
     std::fs::write(dir.join("tls.key"), made.signing_key.serialize_pem()).unwrap();
-    let (provider, mut roots) = (Arc::new(rustls::crypto::ring::default_provider()), rustls::RootCertStore::empty());
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let mut roots = rustls::RootCertStore::empty();
     roots.add(made.cert.der().clone()).unwrap();
     let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone()).build().unwrap();
     let builder = rustls::ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
-    let (chain, key) = (vec![made.cert.der().clone()], PrivatePkcs8KeyDer::from(made.signing_key.serialize_der()));
+    let chain = vec![made.cert.der().clone()];
+    let key = PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
     let mut config = builder.with_client_cert_verifier(verifier).with_single_cert(chain, key.into()).unwrap();
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Arc::new(config).into()
@@ -88,7 +90,8 @@ async fn both_protocols_carry_headers_and_resource_attributes_over_mutual_tls() 
 #[tokio::test]
 async fn the_sidecar_follows_the_sampling_decision_of_grpc_callers_only() {
     run_test(async {
-        let (collector, grpc) = (Collector::start(None).await, format!("127.0.0.1:{}", free_ports(1).unwrap()[0]));
+        let collector = Collector::start(None).await;
+        let grpc = format!("127.0.0.1:{}", free_ports(1).unwrap()[0]);
         let mut variables = collector.variables("http/protobuf");
         variables.push(("OTEL_TRACES_SAMPLER", "ParentBased_Always_Off".to_owned()));
         let (mut sidecar, _node) = sidecar(&format!(" --listen-grpc {grpc}"), &variables).await;

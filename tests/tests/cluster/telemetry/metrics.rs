@@ -12,10 +12,12 @@ async fn metrics_follow_tickets_backups_and_failing_nodes() {
         let ports: Vec<_> = cluster.nodes.iter().map(|node| node.operations.clone()).collect();
         let all = [&*ports[0], &*ports[1], &*ports[2]];
         let named = |name: &'static str| (name, "");
-        let (tickets, without_quorum) = ("kindred_replica_open_tickets", "kindred_replica_shards_without_quorum");
+        let tickets = "kindred_replica_open_tickets";
+        let without_quorum = "kindred_replica_shards_without_quorum";
 
         let mut phone = users.register(&client, "annika", REGIONS[0]).await.unwrap();
-        let (first, _second) = (users.open(&client).await.unwrap(), users.open(&client).await.unwrap());
+        let first = users.open(&client).await.unwrap();
+        let _second = users.open(&client).await.unwrap();
         wait_sum(&all, named(tickets), |sum| sum == 2.0).await;
         client.scan(&mut phone, &first.qr.reference, users.request_id()).await.unwrap();
         client.approve(&phone, &first.approve().unwrap(), users.request_id()).await.unwrap();
@@ -39,7 +41,8 @@ async fn metrics_follow_tickets_backups_and_failing_nodes() {
         wait_sum(&all[..2], named(tickets), |sum| sum == 1.0).await;
 
         let watched = |state: &'static str| ("kindred_frontend_watched_shards", state);
-        let (confirmed, unavailable) = (watched("state=\"confirmed\""), watched("state=\"unavailable\""));
+        let confirmed = watched("state=\"confirmed\"");
+        let unavailable = watched("state=\"unavailable\"");
         let mut watch = cluster.client(&[0]).unwrap().watch_account(&phone.account, 0, "");
         watch.next().await.unwrap();
         wait_sum(&all[..1], confirmed, |sum| sum == 1.0).await;

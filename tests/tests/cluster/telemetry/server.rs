@@ -19,7 +19,8 @@ pub struct Server {
 impl Server {
     /// Runs `kindred` with these space-separated arguments, and waits until its ports are open.
     pub async fn start(arguments: &str, variables: &[(&str, String)]) -> Self {
-        let (dir, ports) = (temp_dir(), free_ports(2).unwrap());
+        let dir = temp_dir();
+        let ports = free_ports(2).unwrap();
         let [address, operations] = [0, 1].map(|index| format!("127.0.0.1:{}", ports[index]));
         let mut command = command(arguments, variables);
         command.args(["--listen", &address, "--listen-operations", &operations]);

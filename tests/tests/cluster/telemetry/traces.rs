@@ -27,7 +27,8 @@ const ATTRIBUTES: &str = "error.type kindred.command kindred.leader kindred.log_
 
 /// The context of a caller that samples this trace.
 fn caller(trace_id: u128) -> Context {
-    let (trace, span) = (TraceId::from_bytes(trace_id.to_be_bytes()), SpanId::from_bytes(CALLER_SPAN));
+    let trace = TraceId::from_bytes(trace_id.to_be_bytes());
+    let span = SpanId::from_bytes(CALLER_SPAN);
     let state = "vendor=caller".parse().unwrap();
     Context::new().with_remote_span_context(SpanContext::new(trace, span, TraceFlags::SAMPLED, false, state))
 }
@@ -47,7 +48,8 @@ async fn start_cluster(collector: &Collector, sampler: &str) -> Cluster {
 
 /// A public gateway that calls only the first node, and a client of it.
 async fn start_gateway(cluster: &Cluster, variables: &[(&str, String)]) -> (Server, Client) {
-    let (node, tls) = (&cluster.nodes[0].gateway, cluster.tls_dir());
+    let node = &cluster.nodes[0].gateway;
+    let tls = cluster.tls_dir();
     let flags = format!("--address {node} --tls {} --log info,kindred_gateway=debug", tls.display());
     let gateway = Server::start(&format!("gateway --open-registration {flags}"), variables).await;
     wait_ready(&gateway.operations).await.unwrap();
@@ -102,7 +104,8 @@ async fn one_trace_reaches_from_the_gateway_to_a_commit_on_another_node() {
         let in_trace = |id: u128| spans.iter().filter(move |span| span.trace_id() == id);
         let commit = in_trace(0xa1).find(|span| span.get("kindred.command") == "Link").expect("the commit's span");
         let path = path_to(&spans, commit);
-        let (first, leader) = (&cluster.nodes[0].name, &cluster.nodes[1].name);
+        let first = &cluster.nodes[0].name;
+        let leader = &cluster.nodes[1].name;
         let expected = [
             "kindred-gateway: ApproveTicket".to_owned(),
             "kindred-gateway: ApproveTicket".to_owned(),
@@ -165,7 +168,8 @@ async fn the_context_of_a_tracing_span_is_propagated() {
     let provider = opentelemetry_sdk::trace::SdkTracerProvider::builder().build();
     let layer = tracing_opentelemetry::layer().with_tracer(provider.tracer("app"));
     let _subscriber = tracing::subscriber::set_default(tracing_subscriber::registry().with(layer));
-    let (span, mut headers) = (tracing::info_span!("request"), http::HeaderMap::new());
+    let span = tracing::info_span!("request");
+    let mut headers = http::HeaderMap::new();
     kindred_wire::trace::inject(&mut headers);
     assert!(headers.is_empty());
     async { kindred_wire::trace::inject(&mut headers) }.instrument(span.clone()).await;

@@ -168,7 +168,9 @@ fn compare_lists_missing_packages() {
 fn compare_runs_every_section_and_regenerates_its_page() {
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
-    let (saved, page, again) = (path("saved.json"), path("page.md"), path("again.md"));
+    let saved = path("saved.json");
+    let page = path("page.md");
+    let again = path("again.md");
     let sizes = "compare --quick --systems kindred --no-trial --rounds 1 --round 200 --store 0 --large-store 6000 \
                  --accounts 100 --kill-writes 1000";
     let output = bench(&sizes.split(' ').chain(["--save", &saved, "--report", &page]).collect::<Vec<_>>(), None);

@@ -45,7 +45,8 @@ async fn story_names_every_fault_and_loses_no_session() {
     let steps: Vec<_> = story["steps"].as_array().unwrap().iter().map(|step| step["name"].as_str().unwrap()).collect();
     assert_eq!(steps[5..].join(" "), "normal_traffic rollout failures diagnose rollback recovery sessions");
     let named = story["symptoms"].as_array().unwrap().iter().map(|it| {
-        let (anomaly, diagnosis) = (&it["anomaly"], &it["diagnosis"]);
+        let anomaly = &it["anomaly"];
+        let diagnosis = &it["diagnosis"];
         [&anomaly["outcome"], &anomaly["value"], &diagnosis["cause"]].map(|text| text.as_str().unwrap()).join(" ")
     });
     let expected = [

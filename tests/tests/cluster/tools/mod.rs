@@ -23,7 +23,8 @@ async fn run(arguments: &[&str], dir: &Path, timeout: Duration) -> (u32, Value) 
     let child = command.kill_on_drop(true).spawn().unwrap();
     let pid = child.id().unwrap();
     let output = tokio::time::timeout(timeout, child.wait_with_output()).await.expect("the tool timed out").unwrap();
-    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{}\n{stdout}\n{stderr}", output.status);
     (pid, serde_json::from_str(stdout.lines().last().unwrap()).unwrap())
 }

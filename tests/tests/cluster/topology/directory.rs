@@ -34,7 +34,8 @@ async fn assert_entries(cluster: &Cluster, users: &TestUsers, phones: &[LinkedDe
     let client = cluster.client(&[node]).unwrap();
     for LinkedDevice { account, session, .. } in phones {
         assert_eq!(wait_verdict(&client, account, session).await.unwrap(), ValidationResult::Valid, "{account}");
-        let (device, info) = (users.new_device(), device_info("phone"));
+        let device = users.new_device();
+        let info = device_info("phone");
         let refused = client.register(&device, account, &info, REGIONS[1], users.request_id()).await.map(drop);
         assert_eq!(refused.unwrap_err().reason(), Some(Reason::AccountExists), "{account}");
     }
@@ -45,7 +46,8 @@ async fn assert_entries(cluster: &Cluster, users: &TestUsers, phones: &[LinkedDe
 #[tokio::test]
 async fn directory_splits_and_merges_while_accounts_register() {
     run_long_test(2, async {
-        let ((mut cluster, _, users), mut phones) = (start_with_users().await, Vec::new());
+        let (mut cluster, _, users) = start_with_users().await;
+        let mut phones = Vec::new();
         for _ in 0..ACCOUNTS {
             register(&cluster, &users, &mut phones).await;
         }
@@ -78,7 +80,8 @@ async fn directory_splits_and_merges_while_accounts_register() {
 #[tokio::test]
 async fn fourth_node_partitions_the_directory() {
     run_long_test(3, async {
-        let ((mut cluster, _, users), mut phones) = (start_with_users().await, Vec::new());
+        let (mut cluster, _, users) = start_with_users().await;
+        let mut phones = Vec::new();
         for _ in 0..ACCOUNTS {
             register(&cluster, &users, &mut phones).await;
         }
@@ -105,7 +108,8 @@ async fn fourth_node_partitions_the_directory() {
 #[tokio::test]
 async fn recovery_rebuilds_a_directory_shard_that_has_no_replica() {
     run_long_test(2, async {
-        let ((mut cluster, _, users), mut phones) = (start_with_users().await, Vec::new());
+        let (mut cluster, _, users) = start_with_users().await;
+        let mut phones = Vec::new();
         for _ in 0..ACCOUNTS {
             register(&cluster, &users, &mut phones).await;
         }
@@ -114,7 +118,8 @@ async fn recovery_rebuilds_a_directory_shard_that_has_no_replica() {
         }
         cluster.kill_all();
         let config = cluster.nodes[2].config();
-        let (from, to) = (FIRST.to_be_bytes(), (FIRST + 1).to_be_bytes());
+        let from = FIRST.to_be_bytes();
+        let to = (FIRST + 1).to_be_bytes();
         let replica = Column::ALL.map(|column| Write::DeleteRange(column, from.to_vec(), to.to_vec()));
         RocksEngine::open(&config.with_file_name("data")).unwrap().commit(replica.into(), Durability::Synced).unwrap();
 

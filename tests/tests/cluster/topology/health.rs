@@ -62,7 +62,8 @@ async fn listings_and_logs_follow_the_quorum() {
 /// Restarts the node with its data on a tmpfs, in a mount namespace of its own. Returns the path of that file system.
 fn restart_on_small_disk(node: &mut Node, mebibytes: u32) -> PathBuf {
     node.kill();
-    let (data, saved) = (node.dir.join("data"), node.dir.join("saved"));
+    let data = node.dir.join("data");
+    let saved = node.dir.join("saved");
     std::fs::rename(&data, &saved).unwrap();
     std::fs::create_dir(&data).unwrap();
     let script = r#"mount -t tmpfs -o "size=$1m" tmpfs "$2" && cp -r "$3"/. "$2" && shift 3 && exec "$@""#;
@@ -113,7 +114,8 @@ async fn delay_proxy(listener: TcpListener, target: String, round_trip_ms: Arc<A
     while let Ok((client, _)) = listener.accept().await {
         let Ok(server) = TcpStream::connect(&target).await else { continue };
         [&client, &server].iter().for_each(|stream| stream.set_nodelay(true).unwrap());
-        let ((from_client, to_client), (from_server, to_server)) = (client.into_split(), server.into_split());
+        let (from_client, to_client) = client.into_split();
+        let (from_server, to_server) = server.into_split();
         connections.spawn(delay(from_client, to_server, round_trip_ms.clone()));
         connections.spawn(delay(from_server, to_client, round_trip_ms.clone()));
     }
@@ -142,7 +144,8 @@ async fn shortest_default_timings_work_across_regions_and_a_longer_round_trip_is
     run_test(async {
         let (mut cluster, all, users) = start_with_users().await;
         cluster.kill_all();
-        let (round_trip_ms, mut proxies) = (Arc::new(AtomicU64::new(100)), JoinSet::new());
+        let round_trip_ms = Arc::new(AtomicU64::new(100));
+        let mut proxies = JoinSet::new();
         for (node, port) in cluster.nodes.iter().zip(free_ports(3).unwrap()) {
             let target = format!("127.0.0.1:{port}");
             let text = std::fs::read_to_string(node.config()).unwrap();

@@ -41,7 +41,8 @@ fn net(cluster: &CustomCluster, holder: &str) -> Arc<dyn Net> {
 }
 
 fn client(cluster: &CustomCluster, holder: &str) -> Client {
-    let (attempt, pause) = (Duration::from_secs(10), Duration::from_millis(200));
+    let attempt = Duration::from_secs(10);
+    let pause = Duration::from_millis(200);
     let client = Client::connect(net(cluster, holder), &[cluster.nodes[FRONTEND].gateway.clone()]).unwrap();
     client.with_retry_policy(RetryPolicy { attempts: 100, attempt, pause, pause_max: pause })
 }
@@ -124,7 +125,8 @@ impl Scenario {
     }
 
     async fn link(&mut self) -> SessionId {
-        let (client, users) = (&self.client, &self.users);
+        let client = &self.client;
+        let users = &self.users;
         let pending = users.open(client).await.unwrap();
         let mut watch = client.watch_ticket_as(&pending.device, &pending.qr.ticket().unwrap(), users.request_id());
         let mut next = async || loop {
@@ -227,7 +229,8 @@ async fn node_without_the_shard_answers_every_call() {
 
         // Five nodes split the account directory by themselves, and an export is refused during a split.
         let exported = wait_for("an export", async || {
-            let (mut export, mut exported) = (operator.export_accounts(None), Vec::new());
+            let mut export = operator.export_accounts(None);
+            let mut exported = Vec::new();
             while let Some(page) = export.next().await.map_err(|error| error.to_string())? {
                 exported.extend(page.accounts.into_iter().map(|bundle| bundle.account));
             }

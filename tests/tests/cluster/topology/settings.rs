@@ -26,7 +26,8 @@ async fn new_cluster_is_finalized_and_refuses_other_fixed_settings() {
         let version = String::from_utf8(kindred().unwrap().arg("--version").output().unwrap().stdout).unwrap();
         let listed = ctl(&cluster, &["node", "list"]).await.unwrap().unwrap();
         for node in listed["nodes"].as_array().unwrap() {
-            let (number, commit) = (node["version"].as_str().unwrap(), node["commit"].as_str().unwrap_or("unknown"));
+            let number = node["version"].as_str().unwrap();
+            let commit = node["commit"].as_str().unwrap_or("unknown");
             assert!(version.starts_with(&format!("kindred {number} (commit {commit}")), "{version}: {node}");
         }
 
@@ -62,7 +63,8 @@ async fn new_cluster_is_finalized_and_refuses_other_fixed_settings() {
 async fn issuer_and_key_file_must_match_the_cluster() {
     run_test(async {
         let mut cluster = start().await;
-        let (old, new) = ("https://tokens.example", "https://login.example");
+        let old = "https://tokens.example";
+        let new = "https://login.example";
         restart_with(&mut cluster.nodes[2], old, new);
         let reason = format!("tokens.issuer is `{new}` on this node but `{old}` in the cluster");
         wait_unready(&cluster.nodes[2].operations, &reason).await;
@@ -80,7 +82,8 @@ async fn issuer_and_key_file_must_match_the_cluster() {
         wait_logged(&cluster.nodes[1], "restart this node with the new setting").await;
         cluster.wait_serving().await.unwrap();
 
-        let (keys, other) = (cluster.root().join("keys"), cluster.root().join("other-keys"));
+        let keys = cluster.root().join("keys");
+        let other = cluster.root().join("other-keys");
         let made =
             kindred().unwrap().args(["keys", "new", "--regions", &REGIONS.join(","), "--out"]).arg(&other).output();
         assert!(made.unwrap().status.success());

@@ -21,7 +21,8 @@ async fn link_during(
     all: &mut [TestAccount],
     args: &[&str],
 ) -> Vec<(Value, Value)> {
-    let (client, command) = (cluster.client(&[0, 1, 2]).unwrap(), ctl(cluster, args));
+    let client = cluster.client(&[0, 1, 2]).unwrap();
+    let command = ctl(cluster, args);
     for turn in (0..ACCOUNTS * LINKS).take_while(|_| !command.is_finished()) {
         let (phone, sessions) = &mut all[turn % ACCOUNTS];
         let receipt = users.link(phone, &client, &client).await.unwrap().receipt;
@@ -37,7 +38,8 @@ async fn split_and_merge_under_load_survive_restart() {
     run_test(async {
         let mut cluster = start().await;
         let client = cluster.client(&[0, 1, 2]).unwrap();
-        let (users, mut all) = (TestUsers::new(&client).await.unwrap(), Vec::new());
+        let users = TestUsers::new(&client).await.unwrap();
+        let mut all = Vec::new();
         for number in 0..ACCOUNTS {
             let phone = users.register(&client, &format!("a{number}"), REGIONS[0]).await.unwrap();
             client.set_limit(&phone, 64, users.request_id()).await.unwrap();
@@ -75,7 +77,8 @@ async fn shard_splits_once_when_it_passes_the_configured_size() {
         });
         let cluster = cluster.await.unwrap();
         let client = cluster.client(&[0, 1, 2]).unwrap();
-        let (users, mut phones) = (TestUsers::new(&client).await.unwrap(), Vec::new());
+        let users = TestUsers::new(&client).await.unwrap();
+        let mut phones = Vec::new();
         // Between one and two times the limit.
         for number in 0..100 {
             phones.push(users.register(&client, &format!("{number:064}"), REGIONS[0]).await.unwrap());

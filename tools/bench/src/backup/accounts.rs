@@ -31,7 +31,8 @@ impl Comparison {
 
 /// The current accounts as a restore must leave them: the same, with their counters in `incarnation`.
 pub(super) async fn expected_after_restore(harness: &Harness<'_>, incarnation: u64) -> anyhow::Result<Digests> {
-    let (mut digests, offset) = (Digests::new(), incarnation * INCARNATION_NUMBERS);
+    let mut digests = Digests::new();
+    let offset = incarnation * INCARNATION_NUMBERS;
     for_each_account(harness, |before| {
         let after = AccountBundle {
             home_epoch: before.home_epoch + offset,

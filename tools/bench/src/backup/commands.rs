@@ -69,9 +69,12 @@ impl<'a> Commands<'a> {
     }
 
     async fn run(&self, name: &str, command: &mut Command) -> anyhow::Result<(Step, Value)> {
-        let (bar, started, nodes) = (spinner(name), Instant::now(), self.harness.pids());
+        let bar = spinner(name);
+        let started = Instant::now();
+        let nodes = self.harness.pids();
         let child = command.spawn()?;
-        let (pid, mut step) = (child.id(), Step::default());
+        let pid = child.id();
+        let mut step = Step::default();
         let mut finished = std::pin::pin!(child.wait_with_output());
         let output = loop {
             tokio::select! {

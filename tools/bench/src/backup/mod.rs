@@ -80,7 +80,8 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     let mut harness = Harness::start(&env, &args.local, "backup", 3, 1).await?;
     // Beside the data directories, so that a restored one can be renamed into place.
     let scratch = tempfile::tempdir_in(&harness.cluster.nodes[0].dir)?;
-    let (total, half) = (args.accounts as usize, args.accounts as usize / 2);
+    let total = args.accounts as usize;
+    let half = args.accounts as usize / 2;
     let mut load_seconds = load(&harness, half).await?;
     let half_sample = measure(&harness, &scratch.path().join("half"), half).await?;
     std::fs::remove_dir_all(scratch.path().join("half"))?;
@@ -177,7 +178,8 @@ async fn replace_cluster(harness: &mut Harness<'_>, restored: &[PathBuf]) -> any
         node.spawn()?;
     }
     harness.cluster.wait_ready(REJOIN_TIMEOUT).await?;
-    let (nodes, shards) = (harness.cluster.nodes.len(), harness.shard_map().shards().len());
+    let nodes = harness.cluster.nodes.len();
+    let shards = harness.shard_map().shards().len();
     loop {
         let replicas = harness.failpoints.status().await.into_iter().flatten().flatten();
         if replicas.filter(|replica| replica.voters.len() == nodes).count() == nodes * shards {

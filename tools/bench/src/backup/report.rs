@@ -141,7 +141,8 @@ pub(super) fn to_json(results: &Results) -> Value {
         row["accounts"] = json!(accounts);
         row
     });
-    let (samples, per_account) = ([&results.half, &results.full].map(sample), object(&|column| column.slope(results)));
+    let samples = [&results.half, &results.full].map(sample);
+    let per_account = object(&|column| column.slope(results));
     let PerShard { backup_bytes, save, restore, rejoin_seconds, comparison } = &results.per_shard;
     let speedup: Value =
         step_times(results).into_iter().map(|(step, single, divided)| (step, single / divided)).collect();

@@ -56,7 +56,9 @@ async fn measure_gap(
     attempt: impl AsyncFn(usize, usize, usize) -> Result<(), String>,
     kill: impl Fn() -> anyhow::Result<()>,
 ) -> anyhow::Result<f64> {
-    let (next, killed, is_down) = (Cell::new(0), Cell::new(None), Cell::new(false));
+    let next = Cell::new(0);
+    let killed = Cell::new(None);
+    let is_down = Cell::new(false);
     let done = RefCell::new(Vec::with_capacity(writes));
     let write = async |writer: usize, node: &mut usize, number: usize| {
         let deadline = Instant::now() + WRITE_TIMEOUT;
@@ -166,7 +168,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn retries_do_not_hide_a_short_failover() {
         for outage_ms in [100, 250, 1_000] {
-            let (elected, done) = (Cell::new(None), Cell::new(0));
+            let elected = Cell::new(None);
+            let done = Cell::new(0);
             let attempt = async |_: usize, node: usize, _: usize| {
                 let is_lost = elected.get().is_some_and(|at| Instant::now() < at);
                 tokio::time::sleep(Duration::from_millis(2)).await;

@@ -49,11 +49,13 @@ impl Measure {
                 with_unit(s.server_us, " µs", format!("+ {} µs, {}/s", number(s.generator_us), number(s.per_second)))
             }),
             Self::Growth => {
-                let (large, small) = (summary(Workload::PairingLargeStore)?, summary(Workload::PairingSmallStore)?);
+                let large = summary(Workload::PairingLargeStore)?;
+                let small = summary(Workload::PairingSmallStore)?;
                 quotient((large.server_us_mean, small.server_us_mean), large.generator_us)
             }
             Self::Sessions => {
-                let (many, few) = (summary(Workload::LinkManySessions)?, summary(Workload::LinkFewSessions)?);
+                let many = summary(Workload::LinkManySessions)?;
+                let few = summary(Workload::LinkFewSessions)?;
                 quotient((many.server_us, few.server_us), many.generator_us)
             }
             Self::WriteGap => {

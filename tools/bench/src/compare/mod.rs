@@ -99,7 +99,8 @@ async fn measure(args: &Args) -> anyhow::Result<Report> {
     std::fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
     // PostgreSQL may run as another user, which must be able to traverse this directory.
     std::fs::set_permissions(&dir, std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
-    let (report, save_to) = (Report::new(&plan, &programs, &env)?, args.save.as_deref());
+    let report = Report::new(&plan, &programs, &env)?;
+    let save_to = args.save.as_deref();
     let mut runner = Runner { env: &env, plan: &plan, subjects: Vec::new(), report, save_to, started: Instant::now() };
     start_systems(&mut runner, &programs, &dir).await?;
     for section in &plan.sections {

@@ -162,7 +162,8 @@ impl Plan {
         if systems.is_empty() {
             return Err(Exit::usage("no selected system takes part in a selected section; change --only or --systems"));
         }
-        let (store, large_store) = (size(args.store, 45_000, 5_000), size(args.large_store, 450_000, 20_000));
+        let store = size(args.store, 45_000, 5_000);
+        let large_store = size(args.large_store, 450_000, 20_000);
         if sections.contains(&Section::Growth) && large_store <= store {
             return Err(Exit::usage(format!("--large-store ({large_store}) must be greater than --store ({store})")));
         }
@@ -208,7 +209,8 @@ mod tests {
 
     #[test]
     fn flags_override_the_quick_sizes() {
-        let (full, quick) = (plan("").unwrap(), plan("--quick --rounds 3").unwrap());
+        let full = plan("").unwrap();
+        let quick = plan("--quick --rounds 3").unwrap();
         assert_eq!((full.rounds, full.kills, full.store, full.large_store), (5, 5, 45_000, 450_000));
         assert_eq!((quick.rounds, quick.store, quick.sections), (3, 5_000, full.sections));
     }

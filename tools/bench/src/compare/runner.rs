@@ -181,7 +181,8 @@ impl Runner<'_> {
             }
             failures = 0;
             if is_recorded {
-                let (pairings, Sample { per_second, server_us, .. }) = (from + job.count, sample);
+                let pairings = from + job.count;
+                let Sample { per_second, server_us, .. } = sample;
                 self.report.fill.push(FillStep { system, pairings, per_second, server_us });
                 self.save();
             }

@@ -57,7 +57,8 @@ pub(super) type Programs = BTreeMap<System, PathBuf>;
 
 /// Locates the programs. The error names the packages to install.
 pub(super) fn find_programs(systems: &[System]) -> anyhow::Result<Programs> {
-    let (mut programs, mut missing) = (Programs::new(), Vec::new());
+    let mut programs = Programs::new();
+    let mut missing = Vec::new();
     for system in systems {
         let (name, package, extra_dirs) = match system {
             System::Kindred | System::Baseline => continue,
@@ -149,7 +150,8 @@ impl<'a> Subject<'a> {
         match &mut self.servers {
             Servers::Kindred(harness) => {
                 (harness.turn, harness.batch_size) = (Some(turn), job.count.max(1));
-                let (before, terms) = (harness.wait_caught_up().await?, harness.terms().await);
+                let before = harness.wait_caught_up().await?;
+                let terms = harness.terms().await;
                 let measurement = run_on_kindred(harness, job).await?;
                 self.elections += count_new_terms(&terms, &harness.terms().await);
                 let check = match job.workload {
@@ -181,7 +183,8 @@ impl<'a> Subject<'a> {
 }
 
 async fn run_on_kindred(harness: &Harness<'_>, job: Job) -> anyhow::Result<Measurement> {
-    let (Job { count, time, .. }, pace) = (job, &Pace::Closed(job.in_flight));
+    let Job { count, time, .. } = job;
+    let pace = &Pace::Closed(job.in_flight);
     match job.workload {
         Workload::Link | Workload::LinkTls => harness.links(TicketOrigin::HomeRegion, count, pace).await,
         Workload::LinkStream => harness.batched_links(count, pace).await,

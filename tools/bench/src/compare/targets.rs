@@ -37,8 +37,10 @@ fn rows(report: &Report) -> Vec<Row> {
         required,
         aim,
     };
-    let (etcd, baseline) = (Some(Etcd), Some(Baseline));
-    let (large, small) = (thousands(report.sizes.large_store), thousands(report.sizes.store));
+    let etcd = Some(Etcd);
+    let baseline = Some(Baseline);
+    let large = thousands(report.sizes.large_store);
+    let small = thousands(report.sizes.store);
     let growth = format!("CPU per pairing after {large} ÷ after {small}");
     vec![
         row("link ÷ etcd, 64 in flight", Rate(Link), etcd, &[AtLeast(2.0)], &[AtLeast(2.6), NotBehind(Postgres)]),

@@ -59,7 +59,8 @@ pub(super) async fn storm(args: &Args, local: &ClusterArgs, name: &str, round: &
         let number = report.pointer(&format!("/runs/0/{path}")).and_then(Value::as_f64);
         number.with_context(|| format!("the report of `kindred bench overload` has no {path}"))
     };
-    let (calm, storm) = (number("calm/validation_p99_ms")?, number("storm/validation_p99_ms")?);
+    let calm = number("calm/validation_p99_ms")?;
+    let storm = number("storm/validation_p99_ms")?;
     round.record(Figure::CalmValidationP99, calm);
     round.record(Figure::StormValidationP99, storm);
     round.record(Figure::StormRatio, storm / calm);

@@ -33,7 +33,8 @@ pub(super) struct Gateway {
 
 impl Gateway {
     pub(super) async fn start(args: &Args, local: &ClusterArgs, harness: &Harness<'_>) -> anyhow::Result<Self> {
-        let (cluster, address) = (&harness.cluster, SocketAddr::from((Ipv4Addr::LOCALHOST, free_ports(1)?[0])));
+        let cluster = &harness.cluster;
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_ports(1)?[0]));
         let mut flags = vec![
             "gateway".to_owned(),
             "--open-registration".to_owned(),
@@ -90,7 +91,8 @@ fn requests_max(args: &Args) -> usize {
 
 /// Raises the limit on open files, which the servers inherit. Fails if it cannot hold the fleet's connections.
 pub(super) fn check_open_files(args: &Args) -> anyhow::Result<()> {
-    let (connections, reserved) = (connections_max(args), requests_max(args) / REQUESTS_PER_FILE + 128);
+    let connections = connections_max(args);
+    let reserved = requests_max(args) / REQUESTS_PER_FILE + 128;
     let mut fitted = connections;
     if args.has_any(&Phase::WITH_FLEET) && open_files::fit(reserved, &mut [("connections", &mut fitted)])?.is_some() {
         return Err(Exit::usage(format!(

@@ -49,7 +49,8 @@ impl Usage {
 
 impl std::fmt::Display for Usage {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (cores, mib) = (self.cpu_us_per_s.per(1e6), self.memory_kib.per(1024.0));
+        let cores = self.cpu_us_per_s.per(1e6);
+        let mib = self.memory_kib.per(1024.0);
         write!(
             f,
             "{:.0} s; nodes {:.3} cores, {:.0} MiB; gateway {:.3} cores, {:.0} MiB; generator {:.2} cores",

@@ -71,7 +71,8 @@ use crate::harness::{ClusterArgs, print_status};
 use crate::page;
 
 pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
-    let (mut systems, env) = (args.systems()?, kindred_client::env::real());
+    let mut systems = args.systems()?;
+    let env = kindred_client::env::real();
     peers::check_installed(&systems)?;
     gateway::check_open_files(args)?;
     args.save.iter().try_for_each(|file| page::check_destination(file))?;
@@ -79,7 +80,8 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     for number in 1..=args.rounds {
         for system in systems.iter().copied() {
             print_status(&format!("round {number} of {}: {}", args.rounds, system.name()));
-            let (name, mut round) = (format!("fleet-{}-{number}", system.name().to_lowercase()), Round::default());
+            let name = format!("fleet-{}-{number}", system.name().to_lowercase());
+            let mut round = Round::default();
             if let Err(error) = Box::pin(measure(args, &env, system, &name, &mut round)).await {
                 round.fail(format!("{error:#}"));
             }

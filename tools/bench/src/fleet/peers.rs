@@ -79,7 +79,8 @@ pub(super) async fn measure(args: &Args, system: System, name: &str, round: &mut
 
 /// Writes to one subscriber after the other, at the rate of the unlinks.
 async fn deliver(args: &Args, peer: &Peer, subscribers: &[(String, Inbox)]) -> anyhow::Result<CallStats> {
-    let (stats, writes) = (RefCell::new(CallStats::new()?), Cell::new(0));
+    let stats = RefCell::new(CallStats::new()?);
+    let writes = Cell::new(0);
     let write = async |scheduled: Instant| {
         let (key, inbox) = &subscribers[writes.replace(writes.get() + 1) % subscribers.len()];
         let received = async {
@@ -133,7 +134,8 @@ impl Peer {
                 }
             }
             Self::Redis(redis, _) => {
-                let (mut connection, subscribers) = (redis.client.get_async_pubsub().await?, subscribers.to_vec());
+                let mut connection = redis.client.get_async_pubsub().await?;
+                let subscribers = subscribers.to_vec();
                 for (channel, _) in &subscribers {
                     connection.subscribe(channel).await?;
                 }

@@ -55,7 +55,8 @@ pub(super) async fn measure(
     let gateway = Gateway::start(args, &local, &harness).await?;
     let network =
         Network::new(env, sdk, gateway.endpoint.clone(), harness.fixtures.cluster, args.devices_per_connection);
-    let (terms, meter) = (harness.terms().await, Meter { nodes: harness.pids(), gateway: gateway.server.pid() });
+    let terms = harness.terms().await;
+    let meter = Meter { nodes: harness.pids(), gateway: gateway.server.pid() };
 
     let mut run = Run { args, meter, gateway, population: Population::new(network), round };
     let result = run.phases(accounts, &mut harness).await;
@@ -90,7 +91,8 @@ struct Latencies {
 
 impl Run<'_> {
     async fn phases(&mut self, mut accounts: Vec<TestAccount>, harness: &mut Harness<'_>) -> anyhow::Result<()> {
-        let (args, spare) = (self.args, accounts.split_off(self.args.accounts()));
+        let args = self.args;
+        let spare = accounts.split_off(self.args.accounts());
         let empty = if args.has(Phase::Idle) { Some(self.rest("empty").await) } else { None };
         let (fleet, _) = self.meter.measure("connect", self.population.connect(accounts)).await;
         self.population.fleet = fleet?;
@@ -150,7 +152,8 @@ impl Run<'_> {
         per_second: u32,
         operation: impl AsyncFn(Instant) -> bool,
     ) -> anyhow::Result<(f64, Usage)> {
-        let (length, succeeded) = (self.args.phase_length(), Cell::new(0_u32));
+        let length = self.args.phase_length();
+        let succeeded = Cell::new(0_u32);
         let counted = async |scheduled| {
             let has_succeeded = operation(scheduled).await;
             succeeded.update(|count| count + u32::from(has_succeeded));
@@ -164,7 +167,9 @@ impl Run<'_> {
     async fn pages(&mut self, idle: &Usage) -> anyhow::Result<()> {
         // The previous phase's deferred work and freed memory would otherwise count for the pages.
         sleep(self.args.settling_time()).await;
-        let (args, memory_kib, count) = (self.args, self.meter.memory_kib(), f64::from(self.args.pages));
+        let args = self.args;
+        let memory_kib = self.meter.memory_kib();
+        let count = f64::from(self.args.pages);
         let open = self.population.open_pages(args.pages, args.phase_length());
         let (opened, opening) = self.meter.measure("opening pages", open).await;
         opened?;
@@ -220,10 +225,13 @@ impl Run<'_> {
 
     /// Renewals at their real rate, pairings and unlinks, while `goes_on` and for one phase at most.
     async fn mixed_load(&self, goes_on: impl Fn(Duration) -> bool) -> anyhow::Result<Latencies> {
-        let (args, population) = (self.args, &self.population);
+        let args = self.args;
+        let population = &self.population;
         let is_due = |at| at < args.phase_length() && goes_on(at);
         let new = || CallStats::new().map(RefCell::new);
-        let (pairing, unlink_reply, delivery) = (new()?, new()?, new()?);
+        let pairing = new()?;
+        let unlink_reply = new()?;
+        let delivery = new()?;
         let record = |stats: &RefCell<CallStats>, from: Instant| stats.borrow_mut().record(from.elapsed(), None);
         let renew = async |_| _ = population.renew().await;
         let pair = async |from| _ = population.pair(|| record(&pairing, from)).await;

@@ -93,7 +93,9 @@ pub(super) struct Population {
 
 impl Population {
     pub(super) fn new(network: Network) -> Self {
-        let (network, failures, [renewals, pairings, unlinks]) = (Rc::new(network), Rc::default(), Default::default());
+        let network = Rc::new(network);
+        let failures = Rc::default();
+        let [renewals, pairings, unlinks] = Default::default();
         Self { network, fleet: Vec::new(), spare: Vec::new(), renewals, pairings, unlinks, failures }
     }
 
@@ -119,7 +121,8 @@ impl Population {
 
     async fn connect_device(&self, linked: LinkedDevice) -> anyhow::Result<Rc<Session>> {
         let session = Rc::new(Session::new(self.network.client(linked.device.clone()), linked));
-        let (running, failures) = (session.clone(), self.failures.clone());
+        let running = session.clone();
+        let failures = self.failures.clone();
         spawn_local(async move {
             if let Err(Failure(cause)) = running.run().await {
                 failures.borrow_mut().add(cause);
@@ -132,11 +135,13 @@ impl Population {
 
     /// Opens pages evenly within `length`, and returns when all show a code. They stay open until the round ends.
     pub(super) async fn open_pages(&self, count: u32, length: Duration) -> anyhow::Result<()> {
-        let (started, mut pages) = (Instant::now(), Vec::new());
+        let started = Instant::now();
+        let mut pages = Vec::new();
         for number in 1..=count {
             sleep_until(started + length * number / count).await;
-            let (network, failures, (shown, is_shown)) =
-                (self.network.clone(), self.failures.clone(), oneshot::channel());
+            let network = self.network.clone();
+            let failures = self.failures.clone();
+            let (shown, is_shown) = oneshot::channel();
             pages.push(is_shown);
             spawn_local(async move {
                 let mut show = send_first(shown);

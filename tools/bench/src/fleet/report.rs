@@ -149,7 +149,8 @@ impl Report {
         let mut facts = page::machine_facts(&args.local.binary()?, env);
         facts.extend(args.baseline.as_deref().map(|baseline| ("Baseline", page::version(baseline))));
         if args.has_any(&Phase::WITH_FLEET) {
-            let (devices, pages) = (thousands(args.devices.into()), thousands(args.pages.into()));
+            let devices = thousands(args.devices.into());
+            let pages = thousands(args.pages.into());
             let tls = if args.public_plaintext { "without" } else { "with" };
             let Args { devices_per_connection, pairings, unlinks, shards, .. } = args;
             facts.push((

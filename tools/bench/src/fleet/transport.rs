@@ -83,7 +83,8 @@ impl Connection {
     }
 
     async fn connect(&self) -> Result<SendRequest<Bytes>, Box<dyn Error>> {
-        let (socket, address) = (TcpSocket::new_v4()?, self.endpoint.address);
+        let socket = TcpSocket::new_v4()?;
+        let address = self.endpoint.address;
         socket.bind((self.source, 0).into())?;
         let tcp = socket.connect(address).await?;
         tcp.set_nodelay(true)?;
@@ -179,7 +180,8 @@ impl Replies {
 /// Removes the first frame, if it is complete, and returns its flag and payload.
 fn take_frame(unread: &mut Bytes) -> Option<(u8, Bytes)> {
     let mut header = unread.get(..FRAME_HEADER_BYTES)?;
-    let (flag, length) = (header.get_u8(), FRAME_HEADER_BYTES + header.get_u32() as usize);
+    let flag = header.get_u8();
+    let length = FRAME_HEADER_BYTES + header.get_u32() as usize;
     (length <= unread.len()).then(|| (flag, unread.split_to(length).slice(FRAME_HEADER_BYTES..)))
 }
 
@@ -204,7 +206,8 @@ mod tests {
     fn frames_are_the_same_wherever_the_body_is_cut() {
         let body = b"\0\0\0\0\x02hi\0\0\0\0\0\x80\0\0\0\x0fgrpc-status:5\r\n";
         for cut in 0..=body.len() {
-            let (mut unread, mut frames) = (Bytes::new(), Vec::new());
+            let mut unread = Bytes::new();
+            let mut frames = Vec::new();
             for part in [&body[..cut], &body[cut..]] {
                 unread = [&unread[..], part].concat().into();
                 frames.extend(std::iter::from_fn(|| take_frame(&mut unread)));

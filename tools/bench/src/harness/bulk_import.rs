@@ -53,7 +53,8 @@ impl Harness<'_> {
     /// Imports one account for each shape, assigning home regions round-robin.
     pub(crate) async fn import(&self, shapes: &[AccountShape]) -> anyhow::Result<Vec<TestAccount>> {
         let operator = self.cluster.operator()?;
-        let (bar, export_id) = (progress(shapes.len(), "accounts"), self.fixtures.env.random::<16>());
+        let bar = progress(shapes.len(), "accounts");
+        let export_id = self.fixtures.env.random::<16>();
         let pages = shapes.chunks(PAGE_SIZE).enumerate().map(async |(page, shapes)| {
             let generated =
                 shapes.iter().enumerate().map(|(at, shape)| self.generate_account(page * PAGE_SIZE + at, *shape));
@@ -71,7 +72,8 @@ impl Harness<'_> {
     }
 
     fn generate_account(&self, number: usize, shape: AccountShape) -> anyhow::Result<(AccountBundle, TestAccount)> {
-        let (env, home) = (self.fixtures.env, number % self.fixtures.homes);
+        let env = self.fixtures.env;
+        let home = number % self.fixtures.homes;
         let account = AccountId::new(&env.random::<16>()).context("account id")?;
         self.build_account(account, home, shape, |_| (self.fixtures.device(), SessionId(env.random())))
     }
@@ -84,9 +86,11 @@ impl Harness<'_> {
         shape: AccountShape,
         session: impl Fn(u64) -> (Device, SessionId),
     ) -> anyhow::Result<(AccountBundle, TestAccount)> {
-        let (env, home_region) = (self.fixtures.env, self.fixtures.regions[home].clone());
-        let (mut set_digest, mut records, mut devices) =
-            (set_digest::empty(&account), Vec::new(), Vec::<LinkedDevice>::new());
+        let env = self.fixtures.env;
+        let home_region = self.fixtures.regions[home].clone();
+        let mut set_digest = set_digest::empty(&account);
+        let mut records = Vec::new();
+        let mut devices = Vec::<LinkedDevice>::new();
         let issued = (shape.sessions + shape.tombstones) as u64;
         for seq in 1..=issued {
             let (key, id) = session(seq);
@@ -108,10 +112,12 @@ impl Harness<'_> {
                 record_version: 1,
                 ..session::SessionRecord::default()
             });
-            let (account, home_region) = (account.clone(), home_region.clone());
+            let account = account.clone();
+            let home_region = home_region.clone();
             devices.push(LinkedDevice { device: key, account, session: id, auth_epoch: AUTH_EPOCH, home_region });
         }
-        let (mut set_version, mut tombstones) = (issued, Vec::new());
+        let mut set_version = issued;
+        let mut tombstones = Vec::new();
         for (record, ended) in records.split_off(shape.sessions).into_iter().zip(devices.split_off(shape.sessions)) {
             set_version += 1;
             let reason = session::EndReason::UserUnlinkedFromPrimary;

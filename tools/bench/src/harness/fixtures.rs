@@ -66,7 +66,9 @@ impl<'a> Fixtures<'a> {
         let first = &clients[0];
         let (cluster, reply) = first.cluster().await.rpc_context("get cluster information")?;
         let homes = homes.clamp(1, clients.len());
-        let (key_type, tickets, accounts_created) = (KeyType::Ed25519, Cell::new(0), Cell::new(0));
+        let key_type = KeyType::Ed25519;
+        let tickets = Cell::new(0);
+        let accounts_created = Cell::new(0);
         Ok(Self { env, clients, cluster, regions: reply.regions, homes, key_type, tickets, accounts_created })
     }
 
@@ -95,7 +97,8 @@ impl<'a> Fixtures<'a> {
             result
         });
         let mut work = futures::stream::iter(work).buffer_unordered(CONCURRENCY);
-        let (mut ready, mut live) = (Vec::new(), Vec::new());
+        let mut ready = Vec::new();
+        let mut live = Vec::new();
         while let Some(result) = work.next().await {
             let (approvals, owner) = result?;
             ready.push(approvals);
@@ -107,7 +110,9 @@ impl<'a> Fixtures<'a> {
     pub(crate) async fn register(&self, home: usize) -> anyhow::Result<Owner> {
         let account = AccountId::new(&self.env.random::<16>()).context("account id")?;
         let device = self.device();
-        let (info, region, request) = (device_info("phone"), &self.regions[home], request_id(self.env));
+        let info = device_info("phone");
+        let region = &self.regions[home];
+        let request = request_id(self.env);
         let registered = self.clients[home].register(&device, &account, &info, region, request).await;
         Ok(Owner { home, primary: registered.rpc_context("register")?.0 })
     }

@@ -217,7 +217,8 @@ impl<'a> Harness<'a> {
         let fixtures =
             Fixtures::new(env, pinned_clients(&net, &gateways, RetryPolicy::default())?, homes as usize).await?;
         let channels = open_channels(&net, &gateways, local.connections as usize)?;
-        let (live_sessions, batch_size) = (RefCell::default(), local.batch_size());
+        let live_sessions = RefCell::default();
+        let batch_size = local.batch_size();
         Ok(Self {
             cluster,
             failpoints,

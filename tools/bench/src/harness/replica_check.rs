@@ -17,8 +17,8 @@ pub(crate) fn check_applied_entries(before: &Replicas, after: &Replicas) -> anyh
             let Some(previous) = before.get(shard) else {
                 bail!("shard {shard} appeared on node {} during the run", node + 1)
             };
-            let (entries, indexes) =
-                (current.entries.saturating_sub(previous.entries), current.index.saturating_sub(previous.index));
+            let entries = current.entries.saturating_sub(previous.entries);
+            let indexes = current.index.saturating_sub(previous.index);
             ensure!(
                 entries == indexes,
                 "node {} advanced {indexes} log indexes in shard {shard} but applied {entries} entries",

@@ -42,7 +42,8 @@ impl Turn {
 
 /// Returns the CPU seconds that the processes used before their first idle interval.
 pub(crate) async fn wait_idle(pids: &[u32]) -> f64 {
-    let (deadline, mut busy_s) = (Instant::now() + IDLE_TIMEOUT, 0.0);
+    let deadline = Instant::now() + IDLE_TIMEOUT;
+    let mut busy_s = 0.0;
     while Instant::now() < deadline {
         let timer = CpuTimer::start(pids.to_vec());
         tokio::time::sleep(IDLE_INTERVAL).await;

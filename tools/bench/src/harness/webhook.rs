@@ -43,7 +43,9 @@ impl WebhookEndpoint {
         let key = hex(&env.random::<24>());
         let webhook = WebhookOptions { url: format!("http://{address}/"), secret: format!("whsec_{key}") };
 
-        let (received, mut server, env) = (Arc::new(AtomicU64::new(0)), JoinSet::new(), env.clone());
+        let received = Arc::new(AtomicU64::new(0));
+        let mut server = JoinSet::new();
+        let env = env.clone();
         let count = received.clone();
         // Reading the body keeps the connection open.
         let receive = move |_: Bytes| {
@@ -76,8 +78,10 @@ impl WebhookEndpoint {
 
     /// Waits until every event has arrived. Returns the CPU seconds that the nodes used until the last one did.
     async fn drain(&self, operator: &Client, pids: &[u32]) -> anyhow::Result<f64> {
-        let (mut received, mut last_arrival) = (self.received(), Instant::now());
-        let (timer, mut busy_s) = (CpuTimer::start(pids.to_vec()), 0.0);
+        let mut received = self.received();
+        let mut last_arrival = Instant::now();
+        let timer = CpuTimer::start(pids.to_vec());
+        let mut busy_s = 0.0;
         loop {
             sleep(POLL_INTERVAL).await;
             if self.received() > received {

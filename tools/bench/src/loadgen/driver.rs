@@ -88,7 +88,8 @@ async fn open_loop<T>(
         if let RunLength::Calls(calls) = length { usize::try_from(calls).unwrap_or(usize::MAX) } else { usize::MAX };
     let timed_call = async |worker: usize, item: T, at: Duration| {
         let result = call(worker, item).await;
-        let (now, mut stats) = (Instant::now(), stats.borrow_mut());
+        let now = Instant::now();
+        let mut stats = stats.borrow_mut();
         last.set(now);
         stats.completed += u64::from(result.is_ok());
         match result {
@@ -200,7 +201,9 @@ mod tests {
 
     #[tokio::test]
     async fn closed_loop_calls_each_item_once_within_concurrency() {
-        let (next, pending, peak) = (Cell::new(0), Cell::new(0), Cell::new(0));
+        let next = Cell::new(0);
+        let pending = Cell::new(0);
+        let peak = Cell::new(0);
         let items = || {
             next.set(next.get() + 1);
             (next.get() <= 100).then_some(next.get())

@@ -33,8 +33,10 @@ pub(crate) struct CallStats {
 impl CallStats {
     pub(crate) fn new() -> anyhow::Result<Self> {
         let latency_us = Histogram::new_with_bounds(1, LATENCY_US_MAX, 3)?;
-        let (elapsed, operations_per_call) = (Duration::ZERO, 1);
-        let (kinds, errors) = (BTreeMap::new(), BTreeMap::new());
+        let elapsed = Duration::ZERO;
+        let operations_per_call = 1;
+        let kinds = BTreeMap::new();
+        let errors = BTreeMap::new();
         Ok(Self { elapsed, operations_per_call, completed: 0, latency_us, kinds, errors })
     }
 
@@ -70,7 +72,9 @@ impl CallStats {
 
     /// Statistics for one entry of `kinds`, with the whole run's duration and no errors.
     pub(crate) fn of_kind(&self, histogram: &Histogram<u64>) -> Self {
-        let (latency_us, kinds, errors) = (histogram.clone(), BTreeMap::new(), BTreeMap::new());
+        let latency_us = histogram.clone();
+        let kinds = BTreeMap::new();
+        let errors = BTreeMap::new();
         Self { latency_us, kinds, errors, ..*self }
     }
 

@@ -75,7 +75,8 @@ enum Mode {
 }
 
 pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
-    let (env, cpus) = (kindred_client::env::real(), CpuSplit::new()?);
+    let env = kindred_client::env::real();
+    let cpus = CpuSplit::new()?;
     let mut runs = Vec::new();
     for mode in &args.admission {
         runs.push(measure(args, &env, &cpus, *mode).await?);
@@ -92,11 +93,13 @@ async fn measure(args: &Args, env: &Env, cpus: &CpuSplit, mode: Mode) -> anyhow:
     cpus.enter_generator()?;
     let users = Users::new(&harness)?;
     let capacity_before = users.capacity(args.local.batch_size()).await?;
-    let (phase, storm) = (Duration::from_secs(args.phase.into()), Duration::from_secs(args.seconds.into()));
+    let phase = Duration::from_secs(args.phase.into());
+    let storm = Duration::from_secs(args.seconds.into());
     users.reserve(capacity_before * ACCOUNT_HEADROOM, storm + 3 * phase).await?;
     print_status(&format!("admission {mode:?}: capacity is {capacity_before:.0} pairings per second"));
 
-    let (terms, probe) = (harness.terms().await, Probe::start(&harness).await?);
+    let terms = harness.terms().await;
+    let probe = Probe::start(&harness).await?;
     let load = Load { harness: &harness, users: &users, probe: &probe };
     let retry_for = Duration::from_secs(args.retry_for.into());
     let of_capacity =
@@ -132,7 +135,8 @@ struct Load<'a> {
 impl Load<'_> {
     /// Lets users arrive for `duration`, and returns once all have finished.
     async fn phase(&self, name: &str, behaviour: Behaviour, duration: Duration) -> anyhow::Result<Phase> {
-        let (from, timer) = (Instant::now(), CpuTimer::start(self.harness.pids()));
+        let from = Instant::now();
+        let timer = CpuTimer::start(self.harness.pids());
         let cpu = async {
             sleep(duration).await;
             timer.stop()
@@ -152,7 +156,8 @@ async fn fairness(users: &Users<'_>, capacity: f64, duration: Duration) -> anyho
     users.reserve(capacity * ACCOUNT_HEADROOM, 2 * duration).await?;
     let per_version = FAIRNESS_SHARE * capacity / ALL_VERSIONS.len() as f64;
     let others = async |repeats: f64| -> Tally {
-        let (versions, retry_for) = (&WELL_BEHAVED_VERSIONS, Duration::ZERO);
+        let versions = &WELL_BEHAVED_VERSIONS;
+        let retry_for = Duration::ZERO;
         let well_behaved = Behaviour { per_second: per_version * versions.len() as f64, versions, retry_for };
         let faulty = Behaviour { per_second: per_version * repeats, versions: &[FAULTY_VERSION], retry_for };
         futures::join!(users.arrive(well_behaved, duration), users.arrive(faulty, duration)).0

@@ -58,8 +58,11 @@ impl Probe {
             };
             targets.push((address, Bytes::from(request.encode_to_vec())));
         }
-        let (samples, (stop, stopped)) = (Samples::default(), oneshot::channel());
-        let (runtime, net, recorded) = (kindred_cli::process::runtime(1)?, harness.net.clone(), samples.clone());
+        let samples = Samples::default();
+        let (stop, stopped) = oneshot::channel();
+        let runtime = kindred_cli::process::runtime(1)?;
+        let net = harness.net.clone();
+        let recorded = samples.clone();
         let thread = std::thread::Builder::new().spawn(move || {
             runtime.block_on(async {
                 tokio::select! {
@@ -74,7 +77,8 @@ impl Probe {
 
     /// The finished validations that were due in this period.
     pub(super) fn between(&self, from: Instant, until: Instant) -> anyhow::Result<Validations> {
-        let (mut latency, mut send_delay) = (CallStats::new()?, CallStats::new()?);
+        let mut latency = CallStats::new()?;
+        let mut send_delay = CallStats::new()?;
         for sample in self.samples.lock().iter().filter(|sample| (from..until).contains(&sample.due)) {
             send_delay.record(sample.send_delay, None);
             match &sample.latency {
@@ -92,7 +96,8 @@ async fn validate(net: Arc<dyn Net>, targets: Vec<(String, Bytes)>, samples: Sam
     let targets = targets.into_iter().map(connect).collect::<anyhow::Result<Vec<_>>>()?;
     let mut ticks = interval(INTERVAL);
     for (channel, request) in targets.into_iter().cycle() {
-        let (due, samples) = (ticks.tick().await, samples.clone());
+        let due = ticks.tick().await;
+        let samples = samples.clone();
         tokio::spawn(async move {
             let send_delay = due.elapsed();
             let reply = unary::<session::ValidateReply>(&channel, VALIDATE, request).await;

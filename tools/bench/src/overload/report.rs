@@ -106,8 +106,10 @@ impl Run {
         let p99 = |phase: &Phase| {
             format!("{:.1} ms, {:.2} × calm", phase.validation_p99_ms, phase.validation_p99_ms / calm.validation_p99_ms)
         };
-        let (links, offered) = (storm.links_per_second, storm.offered_per_second);
-        let (alone, disturbed) = (fairness.success_percent_calm, fairness.success_percent_with_faulty_version);
+        let links = storm.links_per_second;
+        let offered = storm.offered_per_second;
+        let alone = fairness.success_percent_calm;
+        let disturbed = fairness.success_percent_with_faulty_version;
         [
             ("capacity before and after, per s", format!("{:.0}, {:.0}", self.capacity_before, self.capacity_after)),
             ("storm: new users per s", format!("{offered:.0}, {:.1} × capacity", offered / capacity)),

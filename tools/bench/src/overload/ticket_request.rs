@@ -71,7 +71,9 @@ impl<'a> TicketRequest<'a> {
     }
 
     fn sign(&mut self, nonce: Vec<u8>) -> Bytes {
-        let (key, has_nonce, signature) = (self.device.key(), !nonce.is_empty(), Signature([0; 64]));
+        let key = self.device.key();
+        let has_nonce = !nonce.is_empty();
+        let signature = Signature([0; 64]);
         let proof = DeviceProof { account: None, session: None, request: self.id, auth_epoch: 0, nonce, signature };
         let request = OpenTicketRequest {
             proof: Some(self.device.sign(METHOD_OPEN, proof, &request_hash::open(&key, &self.requester))),

@@ -103,7 +103,8 @@ impl<'a> Users<'a> {
     /// Pairings per second in a closed loop of `count` pairings.
     pub(super) async fn capacity(&self, count: usize) -> anyhow::Result<f64> {
         self.reserve(count as f64, Duration::from_secs(1)).await?;
-        let (tally, now) = (RefCell::default(), Instant::now());
+        let tally = RefCell::default();
+        let now = Instant::now();
         let behaviour = Behaviour { per_second: 0.0, versions: &["2.0.0"], retry_for: FINISH_WITHIN };
         let call = async |_: usize, ()| self.pair(behaviour, &tally, now).await.map(|()| None);
         let stats = drive(&Pace::Closed(CAPACITY_IN_FLIGHT), RunLength::Calls(count as u64), || Some(()), call).await?;
@@ -113,14 +114,16 @@ impl<'a> Users<'a> {
 
     /// Starts users for `duration`, and returns once all have finished.
     pub(super) async fn arrive(&self, behaviour: Behaviour, duration: Duration) -> Tally {
-        let (from, tally) = (Instant::now(), RefCell::new(Tally { duration, ..Tally::default() }));
+        let from = Instant::now();
+        let tally = RefCell::new(Tally { duration, ..Tally::default() });
         let user = async || {
             if let Err(label) = self.pair(behaviour, &tally, from + duration).await {
                 *tally.borrow_mut().errors.entry(label).or_default() += 1;
             }
         };
         let starts = Schedule::new(Arrivals::Poisson, behaviour.per_second, self.count.get() as u64).starts();
-        let (mut starts, mut pending) = (starts.take_while(|at| *at < duration).peekable(), FuturesUnordered::new());
+        let mut starts = starts.take_while(|at| *at < duration).peekable();
+        let mut pending = FuturesUnordered::new();
         while let Some(next) = starts.peek().filter(|_| from.elapsed() < duration) {
             tokio::select! {
                 biased;
@@ -140,10 +143,13 @@ impl<'a> Users<'a> {
     }
 
     async fn pair(&self, behaviour: Behaviour, tally: &RefCell<Tally>, until: Instant) -> Result<(), String> {
-        let (number, fixtures) = (self.count.replace(self.count.get() + 1), &self.harness.fixtures);
-        let (home, turn) = (number % fixtures.homes, number / fixtures.homes);
+        let number = self.count.replace(self.count.get() + 1);
+        let fixtures = &self.harness.fixtures;
+        let home = number % fixtures.homes;
+        let turn = number / fixtures.homes;
         let connection = turn / behaviour.versions.len() % CONNECTIONS;
-        let (channel, client) = (&self.channels[connection][home], &self.clients[connection][home]);
+        let channel = &self.channels[connection][home];
+        let client = &self.clients[connection][home];
         let app_version = behaviour.versions[turn % behaviour.versions.len()].to_owned();
         let requester = Requester { device: model::Device { app_version, ..device_info("web") }, location: "".into() };
         let companion = self.unused_keys.borrow_mut().pop().unwrap_or_else(|| self.new_key());
@@ -171,7 +177,8 @@ impl<'a> Users<'a> {
         let owner = self.vacancies.borrow_mut()[home].pop().ok_or("the benchmark ran out of accounts")?;
         let qr = Qr::parse(&opened.qr_payload).ok_or("malformed QR code")?;
         let ticket = qr.ticket().ok_or("malformed QR code")?;
-        let (scan, approve) = (request_id(self.harness.fixtures.env), request_id(self.harness.fixtures.env));
+        let scan = request_id(self.harness.fixtures.env);
+        let approve = request_id(self.harness.fixtures.env);
         let approved = async {
             retry(FINISH_WITHIN, async || client.scan(&mut owner.primary.clone(), &qr.reference, scan).await).await?;
             let approval = Approve { ticket, device_key: qr.device_key, replaces: None, envelope: Vec::new() };

@@ -95,7 +95,8 @@ pub(super) fn derive(report: &Report) -> Option<Capacity> {
 
 impl Capacity {
     fn estimate(&self, accounts: u64) -> Estimate {
-        let (count, millions) = (accounts as f64, accounts as f64 / 1e6);
+        let count = accounts as f64;
+        let millions = accounts as f64 / 1e6;
         let nodes = |needed: f64, per_node: f64| (needed / (per_node * UTILIZATION)).ceil() as u64;
         let disk_bytes = count * self.disk_bytes_per_account * HISTORY_FACTOR;
         let cores = millions * (PAIRINGS * self.pairing_us + VALIDATIONS * self.validation_us) / 1e6;

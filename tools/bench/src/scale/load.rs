@@ -125,7 +125,8 @@ impl Load {
         time: Duration,
     ) -> anyhow::Result<CallStats> {
         let picker = KeyPicker::new((accounts * self.sessions) as usize, 0.0, level as u64)?;
-        let (picker, turn) = (RefCell::new(picker), Cell::new(0));
+        let picker = RefCell::new(picker);
+        let turn = Cell::new(0);
         let next = || Some((turn.replace(turn.get() + 1), picker.borrow_mut().pick() as u64));
         let call = async |worker: usize, (turn, session): (usize, u64)| {
             self.validate_one(harness, worker, turn % harness.cluster.nodes.len(), session, level).await

@@ -122,7 +122,8 @@ impl Args {
     }
 
     fn check(&self) -> anyhow::Result<()> {
-        let (links, accounts) = (self.links, self.accounts);
+        let links = self.links;
+        let accounts = self.accounts;
         if links > accounts {
             return Err(Exit::usage(format!(
                 "--links {links} exceeds --accounts {accounts}; each link needs an account"
@@ -166,7 +167,9 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
 
 async fn measure(args: &Args) -> anyhow::Result<Report> {
     args.check()?;
-    let (env, started, sizes) = (kindred_client::env::real(), Instant::now(), args.cluster_sizes());
+    let env = kindred_client::env::real();
+    let started = Instant::now();
+    let sizes = args.cluster_sizes();
     let mut report = Report::new(args, &env)?;
     for nodes in &sizes {
         let grows = args.only.contains(&Section::Accounts) && Some(nodes) == sizes.last();

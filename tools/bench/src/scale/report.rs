@@ -68,7 +68,8 @@ pub(super) struct Cost {
 
 impl Cost {
     pub(super) fn new(stats: &CallStats, node_cpu_s: Vec<f64>) -> Self {
-        let (per_second, p99_ms) = (stats.per_second(), stats.quantile_ms(0.99));
+        let per_second = stats.per_second();
+        let p99_ms = stats.quantile_ms(0.99);
         Self { calls: stats.completed, errors: stats.errors.clone(), per_second, p99_ms, node_cpu_s }
     }
 
@@ -90,7 +91,8 @@ impl Cost {
 
 impl std::fmt::Display for Cost {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (rate, failed) = (number(self.per_second), self.errors.values().sum::<u64>());
+        let rate = number(self.per_second);
+        let failed = self.errors.values().sum::<u64>();
         write!(f, "{rate}/s, {} µs each, busiest ÷ mean {:.2}, {failed} failed", number(self.us()), self.imbalance())
     }
 }

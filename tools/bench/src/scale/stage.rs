@@ -68,7 +68,8 @@ impl<'a> Subject<'a> {
     /// Starts an empty cluster and waits until it is balanced.
     pub(super) async fn start(args: &'a Args, env: &'a Env, nodes: usize) -> anyhow::Result<Self> {
         print_status(&format!("{nodes} nodes: starting"));
-        let (started, name) = (Instant::now(), format!("scale-{nodes}"));
+        let started = Instant::now();
+        let name = format!("scale-{nodes}");
         let harness = Harness::start_in_one_region(env, &args.local, &name, nodes, args.shards).await?;
         let load = Load::new(&harness, args.large_accounts().into(), args.sessions.into());
         let mut watch = BalanceWatch::new(harness.cluster.operator()?);
@@ -97,13 +98,16 @@ impl<'a> Subject<'a> {
             empty_resident_bytes,
             ..Stage::default()
         };
-        let (harness, time) = (&self.harness, Duration::from_secs(self.args.seconds.into()));
+        let harness = &self.harness;
+        let time = Duration::from_secs(self.args.seconds.into());
         let timers = NodeTimers::start(harness);
         sleep(time).await;
         stage.idle_cores = timers.stop().into_iter().map(|seconds| seconds / time.as_secs_f64()).collect();
 
-        let (before, terms) = (harness.wait_caught_up().await?, harness.terms().await);
-        let (args, idle_cores) = (self.args, stage.idle_cores.clone());
+        let before = harness.wait_caught_up().await?;
+        let terms = harness.terms().await;
+        let args = self.args;
+        let idle_cores = stage.idle_cores.clone();
         let links = self.measure_links(&self.pick_accounts(args.links, 0), &args.closed_loop(), &idle_cores).await?;
         (stage.link, stage.saga_share, stage.open_and_scan_us) = (links.cost, links.saga_share, links.open_and_scan_us);
         let reclaimed_at = Instant::now() + LOG_RECLAIM_WAIT;
@@ -131,7 +135,8 @@ impl<'a> Subject<'a> {
 
     /// Also waits until the cluster is balanced and has finished the work that the import left. Returns accounts/s.
     async fn import(&mut self, accounts: u64) -> anyhow::Result<(Spread, f64)> {
-        let (count, started) = (accounts - self.accounts, Instant::now());
+        let count = accounts - self.accounts;
+        let started = Instant::now();
         self.status(&format!("importing {} accounts", thousands(count)));
         self.load.import(&self.harness, self.accounts..accounts).await?;
         self.accounts = accounts;
@@ -152,8 +157,10 @@ impl<'a> Subject<'a> {
     /// Links one companion to each of the accounts.
     async fn measure_links(&self, accounts: &[u64], pace: &Pace, idle_cores: &[f64]) -> anyhow::Result<Links> {
         let harness = &self.harness;
-        let (mut stats, mut node_cpu_s) = (CallStats::new()?, vec![0.0; self.nodes()]);
-        let (mut sagas, mut prepare_s) = (0, 0.0);
+        let mut stats = CallStats::new()?;
+        let mut node_cpu_s = vec![0.0; self.nodes()];
+        let mut sagas = 0;
+        let mut prepare_s = 0.0;
         for batch in accounts.chunks(harness.batch_size) {
             let timer = CpuTimer::start(harness.pids());
             let approvals = self.load.prepare_links(harness, batch).await?;
@@ -167,7 +174,8 @@ impl<'a> Subject<'a> {
                 *total += (used - idle * OUTBOX_WAIT.as_secs_f64()).max(0.0);
             }
         }
-        let (cost, count) = (Cost::new(&stats, node_cpu_s), accounts.len() as f64);
+        let cost = Cost::new(&stats, node_cpu_s);
+        let count = accounts.len() as f64;
         Ok(Links { cost, saga_share: sagas as f64 / count, open_and_scan_us: prepare_s * 1e6 / count })
     }
 

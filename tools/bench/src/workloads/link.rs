@@ -186,10 +186,12 @@ fn submission(map: &ShardMap, item: SignedApproval) -> Option<(ShardId, Bytes)> 
         return None;
     }
     let principal = Principal::Session { session: proof.session?, key, auth_epoch: proof.auth_epoch };
-    let (request, ticket) = (proof.request, approval.ticket);
+    let request = proof.request;
+    let ticket = approval.ticket;
     let command = Command::Approve { ticket, approval, envelope: envelope.to_vec(), number: None };
     let invocation = Invocation { request, policy_version: 0, principal, command };
-    let (proof, timeout_ms) = (Some(proof), PROPOSE_TIMEOUT_MS);
+    let proof = Some(proof);
+    let timeout_ms = PROPOSE_TIMEOUT_MS;
     let submission =
         Submission { envelope: invocation, proof, possession: None, reference: None, propose_within_ms: timeout_ms };
     Some((shard, encode_submission(&submission)))

@@ -62,7 +62,8 @@ impl Harness<'_> {
         };
         let (receipt, session) = futures::try_join!(approved, linked_session(client, &ticket, opened.watch_secret))?;
         if receipt.session.as_bytes() == session.as_ref() {
-            let (home, account) = (owner.home, owner.primary.account.clone());
+            let home = owner.home;
+            let account = owner.primary.account.clone();
             self.live_sessions.borrow_mut().push(LiveSession { home, account, session: receipt.session });
             Ok(None)
         } else {

@@ -50,7 +50,8 @@ impl Harness<'_> {
         let owners = self.register_owners(self.fixtures.homes).await?;
         let bar = progress(unlinks, "sessions unlinked");
         let run = async {
-            let (mut stats, started) = (CallStats::new()?, Instant::now());
+            let mut stats = CallStats::new()?;
+            let started = Instant::now();
             for owner in owners.iter().cycle().take(unlinks) {
                 match self.link_and_unlink(owner).await {
                     Ok(session) => record_latencies(&mut stats, &mut events, session, gateways).await?,
@@ -67,7 +68,8 @@ impl Harness<'_> {
     }
 
     async fn link_and_unlink(&self, owner: &Owner) -> Result<SessionId, String> {
-        let (fixtures, client) = (&self.fixtures, &self.fixtures.clients[owner.home]);
+        let fixtures = &self.fixtures;
+        let client = &self.fixtures.clients[owner.home];
         let message = fixtures.prepare_ticket(owner.primary.clone(), owner.home, owner.home).await;
         let message = message.map_err(|error| error.to_string())?;
         let session = client.send_approval(message).await.map_err(error_label)?.session;
@@ -83,7 +85,8 @@ async fn record_latencies(
     ended: SessionId,
     gateways: usize,
 ) -> anyhow::Result<()> {
-    let (replied_at, mut received) = (Instant::now(), 0);
+    let replied_at = Instant::now();
+    let mut received = 0;
     while received < gateways {
         let next = timeout(DELIVERY_TIMEOUT, events.recv()).await;
         let next = next.context("timed out waiting for the revocation to reach all gateways")?;
@@ -99,7 +102,8 @@ async fn record_latencies(
 
 /// Forwards the events of one gateway's feed until the task is aborted.
 async fn forward_events(mut feed: Feed, sender: mpsc::UnboundedSender<GatewayEvent>) {
-    let (mut caught_up, mut is_ready) = (BTreeSet::new(), false);
+    let mut caught_up = BTreeSet::new();
+    let mut is_ready = false;
     loop {
         let event = feed.next().await;
         feed.applied();

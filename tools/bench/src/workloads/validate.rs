@@ -76,7 +76,8 @@ impl Harness<'_> {
     ) -> anyhow::Result<Measurement> {
         let requests = self.session_requests(session::Level::Linearizable);
         let keys = RefCell::new(KeyPicker::new(requests.len(), popularity.zipf, popularity.seed)?);
-        let (mut measurement, mut remaining) = (Measurement::new()?, duration);
+        let mut measurement = Measurement::new()?;
+        let mut remaining = duration;
         while !remaining.is_zero() {
             let signed = match mix.link {
                 0 => Vec::new(),
@@ -135,7 +136,8 @@ impl Harness<'_> {
 
     fn session_requests(&self, level: session::Level) -> Vec<SessionRequests> {
         let request = |live: &LiveSession| {
-            let (account, home_region) = (raw(live.account.as_bytes()), self.fixtures.regions[live.home].clone());
+            let account = raw(live.account.as_bytes());
+            let home_region = self.fixtures.regions[live.home].clone();
             let validate = session::ValidateRequest {
                 account: account.clone(),
                 session: raw(live.session.as_bytes()),
@@ -144,7 +146,8 @@ impl Harness<'_> {
                 ..session::ValidateRequest::default()
             };
             let list = session::ListSessionsRequest { account, home_region };
-            let (validate, list) = (validate.encode_to_vec().into(), list.encode_to_vec().into());
+            let validate = validate.encode_to_vec().into();
+            let list = list.encode_to_vec().into();
             SessionRequests { home: live.home, validate, list }
         };
         self.live_sessions.borrow().iter().map(request).collect()

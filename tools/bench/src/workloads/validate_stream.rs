@@ -76,7 +76,8 @@ impl Harness<'_> {
         let live = self.live_sessions.borrow();
         let mut by_home = vec![Vec::new(); self.fixtures.regions.len()];
         for live in live.iter() {
-            let (account, session) = (raw(live.account.as_bytes()), raw(live.session.as_bytes()));
+            let account = raw(live.account.as_bytes());
+            let session = raw(live.session.as_bytes());
             by_home[live.home].push(session::Question { account, session, ..Default::default() });
         }
         let mut batches = Vec::new();

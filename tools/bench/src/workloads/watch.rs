@@ -95,7 +95,9 @@ impl Harness<'_> {
         is_link: bool,
         stats: &RefCell<CallStats>,
     ) -> anyhow::Result<()> {
-        let (primary, home, fixtures) = (&owner.primary, owner.home, &self.fixtures);
+        let primary = &owner.primary;
+        let home = owner.home;
+        let fixtures = &self.fixtures;
         let version = tracker.latest_version() + 1;
         let started = if is_link {
             let message = fixtures.prepare_ticket(primary.clone(), home, home).await?;

@@ -37,7 +37,8 @@ pub(super) async fn verify_all(world: &World, failpoints: &FailpointClients) -> 
 /// Reads every account and session. Every read must be answered.
 pub(super) async fn read_back(world: &World) -> anyhow::Result<()> {
     world.recorder.note("chaos", Note::Step { name: SERVE.into(), ms: 0 });
-    let (accounts, known) = (world.accounts.borrow().clone(), world.sessions());
+    let accounts = world.accounts.borrow().clone();
+    let known = world.sessions();
     let lanes = (0..CONCURRENCY).map(|lane| audit(world, lane, &accounts, &known));
     futures::future::try_join_all(lanes).await?;
     Ok(())

@@ -75,7 +75,8 @@ impl<'w, 'c> Injector<'w, 'c> {
         tallies: &mut BTreeMap<Fault, Tally>,
         progress: &Progress,
     ) -> anyhow::Result<()> {
-        let (mut killed, mut missed) = (0, 0);
+        let mut killed = 0;
+        let mut missed = 0;
         loop {
             // On a busy machine a kind of fault may have been missed every time. Retry those at the end.
             let never_injected =
@@ -177,7 +178,8 @@ impl<'w, 'c> Injector<'w, 'c> {
 
     fn note_kill(&self, node: usize, fault: Fault, shard: Option<ShardId>, log_index: Option<u64>) {
         let name = self.cluster.nodes[node].name.clone();
-        let (shard, point) = (shard.map(|shard| shard.0), fault.name().to_owned());
+        let shard = shard.map(|shard| shard.0);
+        let point = fault.name().to_owned();
         self.world.recorder.note("chaos", Note::Kill { node: name, shard, point, log_index });
         self.world.set_up(node, false);
     }
@@ -215,7 +217,8 @@ impl<'w, 'c> Injector<'w, 'c> {
         let (_, leader) = self.random_leader().await?;
         let node = if self.rng.random_bool(0.8) { leader } else { self.other_than(leader) };
         let process = &self.cluster.nodes[node];
-        let (name, pid) = (process.name.clone(), process.pid().context("the node is not running")?);
+        let name = process.name.clone();
+        let pid = process.pid().context("the node is not running")?;
         let thaw = ExitHook::spawn(Command::new("sh").args(["-c", "read -r _; kill -CONT \"$0\"", &pid.to_string()]));
         let thaw = thaw.context("start the shell that resumes the frozen node")?;
         self.world.recorder.note("chaos", Note::Freeze { node: name.clone() });

@@ -121,7 +121,8 @@ async fn run(args: Args) -> anyhow::Result<()> {
         None => {}
     }
     let run = Run::new(&args.run, "kindred-chaos-")?;
-    let (progress, mut stats) = (Progress::new(args.kills), RunStats::default());
+    let progress = Progress::new(args.kills);
+    let mut stats = RunStats::default();
     let limit = BASE_TIMEOUT + TIMEOUT_PER_KILL.saturating_mul(u32::try_from(args.kills).unwrap_or(u32::MAX));
     let error = supervise(limit, run_faults(&args, &run, &progress, &mut stats)).await;
     progress.clear();

@@ -101,7 +101,8 @@ pub(super) struct RunRecord<'a> {
 impl Outcome {
     pub(super) fn new(record: RunRecord<'_>, events: &[Event]) -> Self {
         let report = kindred_check::check_history(events);
-        let (stats, operations) = (record.stats, count_operations(events));
+        let stats = record.stats;
+        let operations = count_operations(events);
         let faults: Vec<_> = Fault::all()
             .map(|fault| {
                 let tally = stats.tallies.get(&fault).copied().unwrap_or_default();

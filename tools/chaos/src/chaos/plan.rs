@@ -128,7 +128,8 @@ mod tests {
     #[test]
     fn deck_has_every_fault_and_the_stated_kills() {
         let mut plan = Plan::new(7);
-        let (mut kinds, mut kills) = (BTreeSet::new(), 0);
+        let mut kinds = BTreeSet::new();
+        let mut kills = 0;
         while kinds.is_empty() || !plan.deck.is_empty() {
             let fault = plan.next();
             kinds.insert(fault);

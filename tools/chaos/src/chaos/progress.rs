@@ -43,7 +43,8 @@ impl Progress {
             bar.set_position(killed);
         } else if killed / KILLS_PER_LINE > self.lines_printed.get() {
             self.lines_printed.set(killed / KILLS_PER_LINE);
-            let (seconds, sessions) = (self.started.elapsed().as_secs(), world.session_count());
+            let seconds = self.started.elapsed().as_secs();
+            let sessions = world.session_count();
             eprintln!("{killed} of {} kills after {seconds} s; {sessions} sessions acknowledged", self.kills);
         }
     }

@@ -56,7 +56,8 @@ impl Report {
 
 /// Measures the longest stall of this process, as caused by a busy machine or a slow disk under the history file.
 pub(super) async fn longest_stall_ms(world: &World) -> u64 {
-    let (interval, mut longest) = (Duration::from_millis(50), Duration::ZERO);
+    let interval = Duration::from_millis(50);
+    let mut longest = Duration::ZERO;
     while !world.is_over() {
         let slept = tokio::time::Instant::now();
         tokio::time::sleep(interval).await;

@@ -35,7 +35,8 @@ pub(super) async fn run_without_validations(world: &World, accounts: usize, seed
 
 /// Registers an account and runs random operations on it, then repeats with a new one until the run is over.
 async fn run_accounts(world: &World, slot: usize, seed: u64) {
-    let (home, number) = (slot % world.regions.len(), slot / world.regions.len() + 1);
+    let home = slot % world.regions.len();
+    let number = slot / world.regions.len() + 1;
     let mut rng = StdRng::seed_from_u64(seed.wrapping_mul(1_000).wrapping_add(slot as u64));
     for generation in 1_u64.. {
         if world.is_over() {
@@ -43,7 +44,8 @@ async fn run_accounts(world: &World, slot: usize, seed: u64) {
         }
         let name = format!("{}{}.{number}.{generation}", world.account_prefix, world.regions[home]);
         let Some(account) = world.register(&name, home).await else { continue };
-        let (one, other) = (StdRng::from_rng(&mut rng), StdRng::from_rng(&mut rng));
+        let one = StdRng::from_rng(&mut rng);
+        let other = StdRng::from_rng(&mut rng);
         // Two concurrent tasks on the same primary, like a user and a background job.
         let primaries = async {
             tokio::join!(run_primary(world, &account, "phone", one), run_primary(world, &account, "phone b", other))
@@ -66,7 +68,8 @@ async fn run_primary(world: &World, account: &TestAccount, role: &str, mut rng: 
 
 async fn random_operation(world: &World, account: &TestAccount, actor: &Actor, rng: &mut StdRng) {
     let nodes = world.node_count();
-    let (first, at) = (rng.random_range(0..nodes), rng.random_range(0..nodes));
+    let first = rng.random_range(0..nodes);
+    let at = rng.random_range(0..nodes);
     let opened_at = if rng.random_bool(0.5) { account.home } else { at };
     let route = Route::write(first);
     let companions = account.companions();

@@ -54,7 +54,8 @@ impl World {
 
     /// Renews a device's token. The gateway keeps checking the new token, even after the session ends.
     pub(super) async fn renew(&self, account: &TestAccount, actor: &Actor, signer: &LinkedDevice, first: usize) {
-        let (signer, request) = (account.with_epoch(signer), request_id(&self.env));
+        let signer = account.with_epoch(signer);
+        let request = request_id(&self.env);
         let reply = self.retry(actor, Route::read(first), async |client| client.renew(&signer, request).await).await;
         if let Some(Some(token)) = reply.ok() {
             self.tokens.borrow_mut().push((KnownSession { account: signer.account, session: signer.session }, token));

@@ -38,7 +38,8 @@ impl Demo<'_> {
         self.narrator.wait("each shard to be led from its home region");
         let deadline = Instant::now() + HOME_LEADER_TIMEOUT;
         let count = self.harness.map.regions.len();
-        let (first, second) = (point as usize % count, (point as usize + 1) % count);
+        let first = point as usize % count;
+        let second = (point as usize + 1) % count;
         let regions = match point {
             Failpoint::Linked => Placement { home: first, opened_in: second },
             Failpoint::Approved | Failpoint::Settled => Placement { home: second, opened_in: first },

@@ -110,7 +110,8 @@ impl Demo<'_> {
         let status = self.failpoints.status().await;
         for (index, node) in self.cluster.nodes.iter().enumerate() {
             harness.set_up(index, false);
-            let (node, point) = (node.name.clone(), "power_loss".to_owned());
+            let node = node.name.clone();
+            let point = "power_loss".to_owned();
             let (shard, log_index) =
                 status.get(index).and_then(|shards| busiest_shard(shards.as_deref()?, &node)).unzip();
             harness.recorder.note("demo", Note::Kill { node: node.clone(), shard, point: point.clone(), log_index });

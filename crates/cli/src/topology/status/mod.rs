@@ -265,7 +265,8 @@ impl Linking {
                 _ => return None,
             };
             let plan = rollout.plan.as_ref()?;
-            let (stage, stages) = (rollout.stage.saturating_add(1), plan.stages.len());
+            let stage = rollout.stage.saturating_add(1);
+            let stages = plan.stages.len();
             Some(Rollout { policy_version: plan.policy.as_ref()?.version, state, stage, stages })
         });
         let open = reply.incidents.iter().filter(|incident| incident.closed.is_none()).map(|incident| Incident {
@@ -285,7 +286,8 @@ mod tests {
     #[test]
     fn unread_anomalies_are_not_reported_as_none() {
         let report = |anomalies| Report::new(&Default::default(), None, None).with_anomalies(anomalies);
-        let (unread, none) = (report(Err("no node answered".into())), report(Ok(Vec::new())));
+        let unread = report(Err("no node answered".into()));
+        let none = report(Ok(Vec::new()));
         assert!(unread.to_string().contains("Pairing health could not be read"), "{unread}");
         assert_eq!((unread.notices.len(), unread.status), (none.notices.len() + 1, none.status));
         assert_eq!([unread.anomalies, none.anomalies], [None, Some(Vec::new())]);

@@ -81,7 +81,8 @@ impl Report {
     }
 
     fn node_counts(&self) -> String {
-        let (members, reachable) = (self.members().count(), self.members().filter(|node| node.reachable).count());
+        let members = self.members().count();
+        let reachable = self.members().filter(|node| node.reachable).count();
         let regions = self.members().map(|node| &node.region).collect::<BTreeSet<_>>().len();
         let mut text = format!("{reachable} of {members} reachable, in {}", count(regions, "region"));
         if self.nodes.len() > members {

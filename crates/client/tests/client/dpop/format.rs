@@ -57,8 +57,8 @@ fn example_of_rfc_9449_verifies() {
                  GFtcGxlLm9yZy9wcm90ZWN0ZWRyZXNvdXJjZSIsImlhdCI6MTU2MjI2MjYxOCwiYXRoIjoiZlVIeU8ycjJaM0RaNTNFc05yV0JiMHh\
                  XWG9hTnk1OUlpS0NBcWtzbVFFbyJ9.2oW9RP35yRqzhrtNP86L-Ey71EOptxRimPPToA1plemAgR6pxHF8y6-yqyVnmcw6Fy1dqd-j\
                  fxSYoMxhAJpLjA";
-    let (url, token) =
-        ("https://resource.example.org/protectedresource", "Kz~8mXK1EalYznwH-LC-1fBAo.4Ljp~zsPE_NeO.gxU");
+    let url = "https://resource.example.org/protectedresource";
+    let token = "Kz~8mXK1EalYznwH-LC-1fBAo.4Ljp~zsPE_NeO.gxU";
     let verifier = TestClock::at(1_562_262_618_000).verifier(without_nonces());
     let verified = verifier.verify(&Request { url, token, ..request(proof) }).unwrap();
     assert_eq!(URL_SAFE_NO_PAD.encode(thumbprint(verified.key()).0), "0ZcOCORZNYy-DWpqq30jZyJGHTN0d2HglBV3uiguA4I");
@@ -67,7 +67,8 @@ fn example_of_rfc_9449_verifies() {
 
 #[test]
 fn every_member_is_checked() {
-    let (malformed, absent) = ("DPOP_MALFORMED", Value::Null);
+    let malformed = "DPOP_MALFORMED";
+    let absent = Value::Null;
     let cases = [
         ("/header/kid", json!("ignored"), "OK"),
         ("/header/typ", json!("application/DPoP+JWT"), "OK"),
@@ -116,7 +117,8 @@ fn algorithm_and_signature_must_match_the_key() {
     let off_curve = edited(KeyType::P256, "/header/jwk/y", &json!(URL_SAFE_NO_PAD.encode([1; 32])));
     assert_eq!(outcome(&request(&off_curve)), "DPOP_MALFORMED");
     for key_type in KEY_TYPES {
-        let (first, second) = (proof(key_type, URL), proof(key_type, URL));
+        let first = proof(key_type, URL);
+        let second = proof(key_type, URL);
         assert_eq!(*verifier().verify(&request(&first)).unwrap().key(), device(key_type).key());
         let signed = first.rsplit_once('.').unwrap().0;
         for signature in ["", second.rsplit_once('.').unwrap().1] {
@@ -139,7 +141,8 @@ fn request_needs_one_token_and_one_proof() {
         Request::from_headers("GET", URL, &headers).as_ref().map(outcome)
     };
     let signed = proof(KeyType::Ed25519, URL);
-    let (token, proof) = (("Authorization", "DPoP a.b.c"), ("DPoP", signed.as_str()));
+    let token = ("Authorization", "DPoP a.b.c");
+    let proof = ("DPoP", signed.as_str());
     assert_eq!([read(&[token, proof]), read(&[token])], [Some("OK"), Some("DPOP_MISSING")]);
     assert_eq!([read(&[proof]), read(&[token, token, proof])], [None, None]);
     assert_eq!(read(&[token, proof, proof]), Some("DPOP_REPEATED"));
@@ -185,7 +188,8 @@ fn urls_are_compared_after_normalization() {
         assert!(!matches(left, right) && !matches(right, left), "{left} {right}");
     }
     for host in ["chat.example/inbox?", "chat.example/inbox#"] {
-        let (url, proof) = (request_url("https", host, "/other"), proof(KeyType::Ed25519, URL));
+        let url = request_url("https", host, "/other");
+        let proof = proof(KeyType::Ed25519, URL);
         assert_eq!(outcome(&Request { url: &url, ..request(&proof) }), "DPOP_URL", "{host}");
     }
 }
@@ -204,7 +208,8 @@ fn configured_origins_replace_that_of_the_request() {
 
 #[test]
 fn no_mutation_of_a_proof_verifies() {
-    let (verifier, proofs) = (verifier(), KEY_TYPES.map(|key_type| edited(key_type, "/payload/jti", &json!("seeded"))));
+    let verifier = verifier();
+    let proofs = KEY_TYPES.map(|key_type| edited(key_type, "/payload/jti", &json!("seeded")));
     let samples = proofs.each_ref().map(String::as_str);
     fuzz::run_text(1, &samples, 2_000, |text| {
         assert_eq!(verifier.verify(&request(text)).is_ok(), samples.contains(&text), "{text}");
@@ -221,7 +226,8 @@ fn no_mutation_of_a_proof_verifies() {
 
 #[test]
 fn any_url_matches_itself_and_no_other_origin() {
-    let (verifier, samples) = (verifier(), ["a/%2e%2E/b%zz/./%", "é?a#b", "../..//%41%2f"]);
+    let verifier = verifier();
+    let samples = ["a/%2e%2E/b%zz/./%", "é?a#b", "../..//%41%2f"];
     fuzz::run_text(3, &samples, 500, |path| {
         let url = format!("https://chat.example/{}", path.chars().take(500).collect::<String>());
         let proof = proof(KeyType::Ed25519, &url);

@@ -99,7 +99,8 @@ fn replicas_with_one_key_serve_a_round_robin_client() {
 #[test]
 fn restart_permits_no_replay() {
     for options in [Options::default(), shared(), without_nonces()] {
-        let (clock, ahead) = (TestClock::at(START_MS), TestClock::at(START_MS + 15_000));
+        let clock = TestClock::at(START_MS);
+        let ahead = TestClock::at(START_MS + 15_000);
         let before = clock.verifier(options.clone());
         clock.advance(10_000);
         let mut proofs = vec![fresh(&clock, &before)];
@@ -151,9 +152,11 @@ fn full_cache_expires_nonces_early() {
 #[test]
 fn no_schedule_gets_a_proof_accepted_twice() {
     for (seed, options) in [(1, Options::default()), (2, shared()), (3, without_nonces())] {
-        let (mut random, clock) = (fuzz::Random::new(seed), TestClock::at(START_MS));
+        let mut random = fuzz::Random::new(seed);
+        let clock = TestClock::at(START_MS);
         let verifier = clock.verifier(Options { proofs_max: 4, ..options });
-        let (mut proofs, mut accepted) = (vec![fresh(&clock, &verifier)], Vec::new());
+        let mut proofs = vec![fresh(&clock, &verifier)];
+        let mut accepted = Vec::new();
         for _ in 0..1_000 {
             let amount_ms = i64::try_from(random.below(20_000)).unwrap();
             match random.below(8) {

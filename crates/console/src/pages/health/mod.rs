@@ -33,7 +33,8 @@ const WINDOW_CHOICES: [u32; 6] = [60, WINDOW_SECONDS_DEFAULT, 900, WINDOW_SECOND
 const PATH: &str = "/health";
 
 pub(super) async fn page(State(nodes): State<Arc<Nodes>>, uri: Uri) -> Page {
-    let (mut page, query) = (Page::live("Pairing health", &uri), Query::of(&uri));
+    let mut page = Page::live("Pairing health", &uri);
+    let query = Query::of(&uri);
     let window = query.get("window").map_or(Some(WINDOW_SECONDS_DEFAULT), |text| text.parse().ok());
     page.push(window_choices(&query, window));
     let Some(window) = window.filter(|seconds| (SHORT_INTERVAL_SECONDS..=HISTORY_KEPT_SECONDS).contains(seconds))
@@ -124,7 +125,8 @@ fn push_notices(page: &mut Page, snapshot: &Snapshot) {
 }
 
 fn figures(all: &Segment, snapshot: &Snapshot) -> Figures {
-    let (attempts, reporting) = (all.attempts(), snapshot.nodes_reporting.len());
+    let attempts = all.attempts();
+    let reporting = snapshot.nodes_reporting.len();
     let reason = segments::top_failure(all).map_or("no failure", |failure| failure.reason.as_str());
     let nodes = format!("{reporting} of {}", reporting + snapshot.nodes_missing.len());
     let (coverage, tone) =

@@ -27,9 +27,11 @@ pub(crate) fn notice(anomaly: &Anomaly) -> Notice {
 }
 
 pub(crate) fn rates(snapshot: &Snapshot) -> Section {
-    let (all, earlier) = (total(&snapshot.segments), total(&snapshot.baseline.segments));
+    let all = total(&snapshot.segments);
+    let earlier = total(&snapshot.baseline.segments);
     let bars = Outcome::OF_PAIRINGS.map(|outcome| {
-        let (count, of) = (outcome.count(&all), outcome.total(&all));
+        let count = outcome.count(&all);
+        let of = outcome.total(&all);
         let before = match outcome.total(&earlier) {
             0 => String::new(),
             total => format!(", earlier {}", percent(outcome.count(&earlier), total)),

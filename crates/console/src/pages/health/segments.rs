@@ -87,7 +87,8 @@ pub(super) fn steps(segment: &Segment) -> [FunnelStep; 5] {
 }
 
 fn failure_rate(segment: &Segment) -> Cell {
-    let (failed, attempts) = (segment.failed(), segment.attempts());
+    let failed = segment.failed();
+    let attempts = segment.attempts();
     let tone = match tone(segment) {
         Tone::Good => Tone::Neutral,
         tone => tone,

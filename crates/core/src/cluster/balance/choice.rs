@@ -103,7 +103,8 @@ impl<'a> Choice<'a> {
 
     /// `None` if the node cannot have the role.
     fn rank(&self, (name, site): Candidate<'_>, chosen: &[Candidate<'_>], is_voter: bool) -> Option<Rank> {
-        let (cluster, registry) = (self.cluster, self.cluster.registry);
+        let cluster = self.cluster;
+        let registry = self.cluster.registry;
         let member = cluster.members(self.shard).iter().find(|member| member.node == *name);
         let role = if is_voter { &self.current.voters } else { &self.current.learners };
         let presence = match member {

@@ -132,7 +132,8 @@ impl Counts {
 
     /// How much busier `from` is than `to`, if moving one shard between them makes the counts more even.
     fn gain(&self, home: Home, from: &str, to: &str) -> Option<(i64, i64)> {
-        let (from, to) = (self.of(home, from), self.of(home, to));
+        let from = self.of(home, from);
+        let to = self.of(home, to);
         mutant! { if let Some(gain) = crate::mutants::balancer_oscillates(from, to) { return gain } }
         Some((from.0 - to.0, from.1 - to.1)).filter(|gap| *gap > (1, 1))
     }
@@ -232,7 +233,8 @@ impl Draft<'_> {
 
     /// Moves one replica of a settled shard to a less busy node. Returns false if no such move is allowed.
     fn move_replica(&mut self) -> bool {
-        let (cluster, counts) = (self.cluster, self.replica_counts());
+        let cluster = self.cluster;
+        let counts = self.replica_counts();
         let mut moves = Vec::new();
         for (shard, home, current) in self.assigned() {
             if !cluster.is_settled(shard) || cluster.registry.assignments.get(&shard) != Some(current) {

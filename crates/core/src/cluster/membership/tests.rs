@@ -41,7 +41,8 @@ impl World {
     /// Starts a node with an empty data directory. It keeps asking to join from then on.
     fn join(&mut self, number: u64) {
         self.replicas += 1;
-        let (name, id) = (format!("n{number}"), self.replicas);
+        let name = format!("n{number}");
+        let id = self.replicas;
         let site = Site { region: region(&name), zone: String::new() };
         self.step(RegistryStep::Announce { name: name.clone(), node: Node { id, address: "a:1".into(), site } });
         self.join_requests.insert(name, id);
@@ -87,7 +88,8 @@ impl World {
     }
 
     fn apply(&mut self, step: Step) {
-        let (before, live) = (self.view().current_voters(), self.live_voters());
+        let before = self.view().current_voters();
+        let live = self.live_voters();
         match step {
             Step::AddLearner { node, replica } => {
                 self.members.push(Member { lag: 1_000, ..member(&node, replica) });
@@ -164,7 +166,11 @@ fn region(name: &str) -> RegionIndex {
 }
 
 fn member(node: &str, replica: u64) -> Member {
-    let (is_voter, is_reachable, is_dead, lag, lacks_keys) = (false, true, false, 0, false);
+    let is_voter = false;
+    let is_reachable = true;
+    let is_dead = false;
+    let lag = 0;
+    let lacks_keys = false;
     Member { replica, node: node.into(), region: region(node), is_voter, is_reachable, is_dead, lag, lacks_keys }
 }
 

@@ -48,7 +48,8 @@ impl Tx<'_> {
         let Some(position) = position else {
             return self.ended_reply(id, target);
         };
-        let (action, target) = (Action::of(&invocation.command), &account.sessions[position]);
+        let action = Action::of(&invocation.command);
+        let target = &account.sessions[position];
         let reason = match permissions::authorize(&account, action, actor.as_deref(), Some(target), self.now()) {
             Ok(Permission::Ends(reason)) => reason,
             Ok(_) => return Ok(Err(Rejection::CallerNotAllowed)),
@@ -101,7 +102,8 @@ impl Tx<'_> {
         }
         account.auth_epoch += 1;
         account.sessions.clear();
-        let (by, mut tombstones) = (actor_of(&invocation.principal), Vec::new());
+        let by = actor_of(&invocation.principal);
+        let mut tombstones = Vec::new();
         for session in &before.sessions {
             let action = Action::UnlinkOthers;
             match permissions::authorize(&before, action, actor.as_deref(), Some(session), self.now()) {
@@ -246,7 +248,8 @@ impl Tx<'_> {
             let ended = &change.ended[..];
             mutant!(let ended = if crate::mutants::replaced_without_tombstone(&change) { &[] } else { ended });
             for tombstone in ended {
-                let (of, session) = (account.id.clone(), tombstone.session.id);
+                let of = account.id.clone();
+                let session = tombstone.session.id;
                 self.set_timer(self.now() + limits::TOMBSTONE_TTL_MS, Timer::TombstoneAgeing(of.clone(), session));
                 self.put(Key::Tombstone(of, session), Record::Tombstone(tombstone.clone()));
             }

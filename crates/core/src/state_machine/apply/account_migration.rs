@@ -68,7 +68,8 @@ impl Tx<'_> {
             Actor::Operator(name) => name,
             Actor::Session(_) => String::new(),
         };
-        let (home_epoch, since_ms) = (before.home_epoch + 1, self.now());
+        let home_epoch = before.home_epoch + 1;
+        let since_ms = self.now();
         let outbound = Some(OutboundMove { to, home_epoch, since_ms, is_fenced: false, operator });
         self.put_migration_state(&before, MigrationState { outbound, ..before.migration.clone() }, before.home_epoch);
         self.schedule_move(id, home_epoch, 0);
@@ -111,7 +112,8 @@ impl Tx<'_> {
     }
 
     fn stage(&mut self, payload: &AccountPayload) -> StepResult {
-        let (id, home_epoch) = (&payload.account, payload.home_epoch);
+        let id = &payload.account;
+        let home_epoch = payload.home_epoch;
         // A delayed step: this or a later migration has completed, or a payload at least as new is staged.
         let is_late = self.has_arrived(id, home_epoch)?
             || self.staged_payload(id)?.is_some_and(|staged| staged.home_epoch >= home_epoch);
@@ -245,8 +247,8 @@ impl Tx<'_> {
         self.reassign_status_indexes(&mut account, from, shard);
         let former = std::mem::take(&mut account.migration.former_indexes);
         let last_move = Some(CompletedMove { from, set_version: account.set_version, wall_ms: self.wall_ms, operator });
-        let (migration, record_version) =
-            (MigrationState { outbound: None, last_move, former_indexes: former }, account.record_version + 1);
+        let migration = MigrationState { outbound: None, last_move, former_indexes: former };
+        let record_version = account.record_version + 1;
         let account = Account { home: self.region, home_epoch, migration, record_version, ..account };
         if let Err(violation) = invariants::check_account(&account) {
             panic!("session-set invariant violated, stopping this replica: {violation}");
@@ -256,7 +258,8 @@ impl Tx<'_> {
 
     /// Assigns status-list indexes in this shard, and remembers the old ones until the tokens that name them expire.
     pub(super) fn reassign_status_indexes(&mut self, account: &mut Account, home: RegionIndex, shard: Option<ShardId>) {
-        let (former, until_ms) = (&mut account.migration.former_indexes, self.now() + TOKEN_TTL_MS);
+        let former = &mut account.migration.former_indexes;
+        let until_ms = self.now() + TOKEN_TTL_MS;
         for session in &mut account.sessions {
             let status_index = std::mem::replace(&mut session.status_index, self.next_status_index());
             if status_index != 0 {

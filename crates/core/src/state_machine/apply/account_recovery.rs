@@ -133,7 +133,8 @@ impl Tx<'_> {
         let primary = Session { device: recovery.device.clone(), ..primary };
         account.sessions.push(primary.clone().into());
         // The new primary is the actor, so that a signed-out device can name the phone that took over.
-        let (session, actor) = (primary.id, Actor::Session(primary.id));
+        let session = primary.id;
+        let actor = Actor::Session(primary.id);
         let tombstones: Vec<_> = ending
             .into_iter()
             .map(|(ended, reason)| self.new_tombstone(before, ended.clone(), reason, actor.clone(), invocation))
@@ -188,7 +189,8 @@ impl Tx<'_> {
         }
         Ok(Ok(match before.pending_account_recovery(self.now()).filter(|recovery| recovery.id == *id) {
             Some(waiting) if self.now() < waiting.ready_at_ms => {
-                let (ready_at_ms, expires_at_ms) = (self.now(), self.now() + ACCOUNT_RECOVERY_READY_MS);
+                let ready_at_ms = self.now();
+                let expires_at_ms = self.now() + ACCOUNT_RECOVERY_READY_MS;
                 let ready = AccountRecovery { ready_at_ms, expires_at_ms, ..waiting.clone() };
                 let event = self.audit_event(before, invocation, AuditKind::RecoveryStarted, 0, None);
                 self.put_account_recovery(before, Some(&ready), event);

@@ -77,7 +77,8 @@ impl Tx<'_> {
         let mut account = before.clone();
         mutant! { if let Some(end) = crate::mutants::connect_ends(self, invocation, &before, position) { return end } }
         let session = &mut account.sessions[position];
-        let (number, gateway) = (number.max(incarnation::initial(0, self.log_index)) + 1, gateway.to_owned());
+        let number = number.max(incarnation::initial(0, self.log_index)) + 1;
+        let gateway = gateway.to_owned();
         session.connection = Some(Connection { number, continues, gateway, since_wall_ms: self.wall_ms });
         session.record_version += 1;
         let changed = Box::new(session.to_session());
@@ -116,7 +117,8 @@ impl Tx<'_> {
                 session.activity.warnings += 1;
                 session.activity.warned_ms = self.shard.idle_ms;
                 session.record_version += 1;
-                let (kind, warnings) = (AuditKind::IdleWarned, session.activity.warnings.into());
+                let kind = AuditKind::IdleWarned;
+                let warnings = session.activity.warnings.into();
                 account.push_audit_event(self.audit_event(&before, invocation, kind, warnings, Some(*session_id)));
                 self.commit_records(&before, account, Some(session_id));
                 Ok(SweepResult::Warned { ends_in_ms })

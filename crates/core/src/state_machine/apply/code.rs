@@ -71,7 +71,8 @@ impl Tx<'_> {
     /// Notifies the account's shard when a CODE ticket is scanned or stops accepting codes.
     pub(super) fn notify_home(&mut self, before: &TicketState, ticket: &Ticket) {
         let Method::Code { account, .. } = &ticket.method else { return };
-        let (account, id) = (account.clone(), ticket.id);
+        let account = account.clone();
+        let id = ticket.id;
         match (before, &ticket.state) {
             (TicketState::Open, TicketState::Scanned(_)) => self.emit(Effect::HoldCode { account, ticket: id }),
             (_, TicketState::Open | TicketState::Scanned(_)) => {}
@@ -107,7 +108,9 @@ impl Tx<'_> {
         if codes.attached.as_ref().is_some_and(is_held) {
             mark_closed(&mut codes, *ticket);
         } else {
-            let (ticket, requester, ttl_ms) = (*ticket, requester.clone(), lookup.map(|lookup| lookup.ttl_ms));
+            let ticket = *ticket;
+            let requester = requester.clone();
+            let ttl_ms = lookup.map(|lookup| lookup.ttl_ms);
             let code = AttachedCode { ticket, requester, attached_at_ms: now_ms, standing: CodeState::Waiting, ttl_ms };
             if let Some(older) = codes.attached.replace(code) {
                 mark_closed(&mut codes, older.ticket);

@@ -131,7 +131,8 @@ impl Tx<'_> {
             return Ok(Err(Rejection::SessionUnknown));
         }
         let now = before.sessions.iter().filter(|s| s.role == Role::Companion).count();
-        let (now, max) = (u32::try_from(now).unwrap_or(u32::MAX), before.companion_limit);
+        let now = u32::try_from(now).unwrap_or(u32::MAX);
+        let max = before.companion_limit;
         if now >= max {
             return Ok(Err(Rejection::CompanionLimitReached { now, max }));
         }

@@ -39,7 +39,9 @@ impl Tx<'_> {
         if let Some(outcome) = decided {
             return Ok(Ok(Outcome::Decided(outcome)));
         }
-        let (origin, approver_key, companions_max) = (invocation.into(), approver_key.as_ref(), *companions_max);
+        let origin = invocation.into();
+        let approver_key = approver_key.as_ref();
+        let companions_max = *companions_max;
         let link = Link { origin, ticket, device_key, device, approval, approver_key, companions_max };
         let outcome = match self.shared_account(&approval.account)? {
             Some(account) => self.link_undecided(&link, &account)?,
@@ -164,7 +166,8 @@ impl Tx<'_> {
             ..session
         };
         account.sessions.push(session.clone().into());
-        let (id, seq) = (session.id, session.seq);
+        let id = session.id;
+        let seq = session.seq;
         let account = self.commit_set(before, account, vec![session], ended, origin.request);
         Ok(Receipt {
             session: id,

@@ -108,7 +108,8 @@ impl Tx<'_> {
             Err(rejection) => return Ok(Err(rejection)),
         };
         session.record_version += u64::from(changed.is_some());
-        let (session, set_version) = (Box::new(session.to_session()), before.set_version);
+        let session = Box::new(session.to_session());
+        let set_version = before.set_version;
         if let Some((kind, value)) = changed {
             account.push_audit_event(self.audit_event(&before, invocation, kind, value, Some(*target)));
             self.commit_records(&before, account, Some(target));
@@ -174,7 +175,8 @@ impl Tx<'_> {
         let account = self.commit_set(&before, account, vec![session], tombstones.clone(), invocation.request);
         // The new primary would otherwise be replaced after less than a full waiting period of its own.
         self.cancel_pending_account_recovery(invocation, &account);
-        let (set_version, auth_epoch) = (account.set_version, account.auth_epoch);
+        let set_version = account.set_version;
+        let auth_epoch = account.auth_epoch;
         Ok(Ok(Outcome::Replaced { session: new, tombstones, set_version, auth_epoch }))
     }
 

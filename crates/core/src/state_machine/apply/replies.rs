@@ -50,7 +50,9 @@ impl Tx<'_> {
 
     /// Stores `reply` and returns it. A ticket in it is replaced by the one that is now stored.
     fn store_reply(&mut self, invocation: &Invocation, key: Key, reply: Reply) -> Result<Reply, ReadError> {
-        let (request, command_hash, log_index) = (invocation.request, fingerprint(invocation), self.log_index);
+        let request = invocation.request;
+        let command_hash = fingerprint(invocation);
+        let log_index = self.log_index;
         let has_room = |replies: &TicketReplies| replies.inline.len() < TICKET_REPLIES_MAX;
         mutant! { if crate::mutants::linked_ticket_forgets_reply(&reply) { return Ok(reply) } }
         let mut reply = match reply {

@@ -20,7 +20,8 @@ impl Tx<'_> {
 
     /// Writes the entry's revocations and suspension notices as one batch, after all its commands have run.
     pub(super) fn write_revocations(&mut self) {
-        let (sessions, status_indexes) = (std::mem::take(&mut self.revoked), std::mem::take(&mut self.status_indexes));
+        let sessions = std::mem::take(&mut self.revoked);
+        let status_indexes = std::mem::take(&mut self.status_indexes);
         let notices = std::mem::take(&mut self.notices);
         if sessions.is_empty() && status_indexes.is_empty() && notices.is_empty() {
             return;

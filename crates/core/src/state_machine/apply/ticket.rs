@@ -37,7 +37,8 @@ impl Tx<'_> {
         self.events.extend(events::of_ticket(&before, &ticket, self.shard.time_ms));
         match &before {
             TicketState::Open | TicketState::Scanned(_) if ticket.is_compact() => {
-                let (opened, finished) = (u64::from(ticket.version == 1), u64::from(!ticket.state.is_waiting()));
+                let opened = u64::from(ticket.version == 1);
+                let finished = u64::from(!ticket.state.is_waiting());
                 self.shard.waiting_tickets = (self.shard.waiting_tickets + opened).saturating_sub(finished);
             }
             TicketState::Open | TicketState::Scanned(_) => {

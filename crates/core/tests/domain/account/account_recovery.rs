@@ -265,7 +265,9 @@ fn lock_cancels_it_and_refuses_a_new_one() {
 #[test]
 fn replace_primary_cancels_it() {
     let (mut f, _) = Fixture::started();
-    let (account, device, ends) = (f.id.clone(), Device::default(), vec![f.primary.id]);
+    let account = f.id.clone();
+    let device = Device::default();
+    let ends = vec![f.primary.id];
     let replace = Command::ReplacePrimary { account, device_key: key(71), device, keep_companions: true, ends };
     f.shard.submit(f.shard.principal(&f.id, &f.primary), replace).unwrap();
     assert_eq!(f.audit_kinds(), [AuditKind::RecoveryStarted, AuditKind::RecoveryCancelled]);
@@ -292,7 +294,8 @@ fn linked_key_is_refused_at_both_steps() {
 #[test]
 fn waiting_period_and_device_are_bounded() {
     let mut f = Fixture::new();
-    let (min, max) = (ACCOUNT_RECOVERY_WAIT_MS_MIN, ACCOUNT_RECOVERY_WAIT_MS_MAX);
+    let min = ACCOUNT_RECOVERY_WAIT_MS_MIN;
+    let max = ACCOUNT_RECOVERY_WAIT_MS_MAX;
     for (wait_ms, is_valid) in
         [(1, false), (min - 1, false), (min, true), (max, true), (max + 1, false), (u64::MAX, false)]
     {
@@ -340,7 +343,8 @@ fn neither_an_import_nor_a_disaster_recovery_keeps_it() {
 
 #[test]
 fn steps_sign_the_documented_arguments_and_need_the_cluster_version() {
-    let (id, recovery) = (account(1), AccountRecoveryId([5; 16]));
+    let id = account(1);
+    let recovery = AccountRecoveryId([5; 16]);
     let head = || Canonical::new("kindred/arguments/v1").bytes(id.as_bytes());
     let with_key = || head().bytes(key(NEW).as_bytes());
     let documented = include_str!("../../../../../docs/reference/encoding.md");
@@ -366,7 +370,8 @@ fn approval_by_the_primary_or_an_operator_ends_the_wait_but_no_session() {
         };
         f.shard.sleep(HOUR_MS);
         let ready = recovery_of(f.approve(by.clone(), recovery.id));
-        let (ready_at_ms, expires_at_ms) = (HOUR_MS, HOUR_MS + ACCOUNT_RECOVERY_READY_MS);
+        let ready_at_ms = HOUR_MS;
+        let expires_at_ms = HOUR_MS + ACCOUNT_RECOVERY_READY_MS;
         assert_eq!(ready, Some(AccountRecovery { ready_at_ms, expires_at_ms, ..recovery }));
         let approved = f.account();
         let audited = approved.audit_trail.last().unwrap();
@@ -450,7 +455,9 @@ fn sign_out_cancels_a_recovery_that_had_started() {
 #[test]
 fn login_from_before_an_operator_signed_out_all_sessions_starts_no_recovery() {
     let start = |f: &mut Fixture, login_age_ms| {
-        let (device_key, device, wait_ms) = (key(NEW), Device::default(), 0);
+        let device_key = key(NEW);
+        let device = Device::default();
+        let wait_ms = 0;
         let step =
             AccountRecoveryStep::StartAfterLogin { device_key, device, end_companions: false, wait_ms, login_age_ms };
         f.step(Principal::Key(device_key), step).map(drop)
@@ -479,7 +486,9 @@ fn account_awaits_a_primary_until_it_gets_one() {
     f.lock(false);
     assert!(f.account().awaits_primary);
 
-    let (account, device, ends) = (f.id.clone(), Device::default(), Vec::new());
+    let account = f.id.clone();
+    let device = Device::default();
+    let ends = Vec::new();
     let replace = Command::ReplacePrimary { account, device_key: key(71), device, keep_companions: true, ends };
     f.shard.by_operator(replace).unwrap();
     assert_eq!(f.start(NEW, false).ready_at_ms, WAIT_MS);
@@ -489,7 +498,8 @@ fn account_awaits_a_primary_until_it_gets_one() {
 fn primary_that_ended_in_another_way_is_replaced_only_after_the_wait() {
     for is_compromised in [false, true] {
         let mut f = Fixture::new();
-        let (account, session) = (f.id.clone(), f.primary.id);
+        let account = f.id.clone();
+        let session = f.primary.id;
         let end = if is_compromised { Command::Revoke { account, session } } else { unlink(&account, session) };
         f.shard.by_operator(end).unwrap();
         assert_eq!(f.start(NEW, false).ready_at_ms, WAIT_MS);

@@ -47,7 +47,8 @@ impl Fixture {
 #[test]
 fn idle_companion_ends_after_two_warnings_but_primary_does_not() {
     let mut fixture = Fixture::new();
-    let (both, primary) = ([fixture.primary.id, fixture.companion.id], fixture.primary.id);
+    let both = [fixture.primary.id, fixture.companion.id];
+    let primary = fixture.primary.id;
     let mut events = Vec::new();
     for day in 1..=60 {
         fixture.advance_days(1, &[]);
@@ -133,7 +134,8 @@ fn activity_is_recorded_once_a_day() {
 #[test]
 fn sweep_skips_pinned_locked_and_unlisted_sessions() {
     let mut fixture = Fixture::new();
-    let (id, pinned) = (fixture.id.clone(), fixture.companion.id);
+    let id = fixture.id.clone();
+    let pinned = fixture.companion.id;
     fixture.shard.by_operator(Command::Pin { account: id.clone(), session: pinned, pinned: true }).unwrap();
     let other = fixture.shard.linked(&id, &fixture.primary, 3).id;
     fixture.advance_days(50, &[]);

@@ -20,7 +20,8 @@ impl Fixture {
     }
 
     fn connect_as(&mut self, principal: Principal, gateway: &str, continues: u64) -> Reply {
-        let (account, session) = (self.id.clone(), self.laptop.id);
+        let account = self.id.clone();
+        let session = self.laptop.id;
         self.shard.submit(principal, Command::Connect { account, session, gateway: gateway.into(), continues })
     }
 
@@ -129,7 +130,8 @@ fn status_indexes_are_unique_per_shard() {
 
 #[test]
 fn connection_lost_in_recovery_resumes() {
-    let (mut fixture, east) = (Fixture::new(), "e".repeat(LABEL_BYTES_MAX));
+    let mut fixture = Fixture::new();
+    let east = "e".repeat(LABEL_BYTES_MAX);
     (0..2).for_each(|_| _ = fixture.connect("west", 0).unwrap());
     assert!(fixture.connect(&east, 5).is_err(), "unknown connection without a recovery");
     fixture.shard.index = with_incarnation(fixture.shard.index, 1);

@@ -57,7 +57,8 @@ impl Fixture {
     }
 
     fn try_start(&mut self) -> AccountRecoveryId {
-        let (device_key, device) = (key(7), phone());
+        let device_key = key(7);
+        let device = phone();
         let start =
             self.step(AccountRecoveryStep::Start { device_key, device, end_companions: true, wait_ms: HOUR_MS });
         self.shard.submit(Principal::Key(device_key), start).unwrap();
@@ -105,7 +106,9 @@ fn numbers(shard: &Shard, from: EventsFrom) -> Vec<u64> {
 #[test]
 fn membership_change_lists_its_ended_sessions_and_then_the_added_one() {
     let mut f = Fixture::new();
-    let (id, primary, own) = (f.id.clone(), f.primary.clone(), Actor::Session(f.primary.id));
+    let id = f.id.clone();
+    let primary = f.primary.clone();
+    let own = Actor::Session(f.primary.id);
     let [laptop, tablet] = [2, 3].map(|n| f.shard.linked(&id, &primary, n));
     f.expect([(2, linked(&laptop, &primary)), (3, linked(&tablet, &primary))]);
     f.shard.link(&id, &primary, 4, ApprovalKind::LinkReplacing(laptop.id)).unwrap();
@@ -114,7 +117,8 @@ fn membership_change_lists_its_ended_sessions_and_then_the_added_one() {
     f.shard.by_operator(Command::Revoke { account: id.clone(), session: tablet.id }).unwrap();
     f.expect([(5, end(&tablet, EndReason::CredentialCompromised, ops()))]);
 
-    let (account, ends) = (id.clone(), f.shard.live(&id));
+    let account = id.clone();
+    let ends = f.shard.live(&id);
     f.by_primary(Command::ReplacePrimary {
         account,
         device_key: key(5),
@@ -138,7 +142,8 @@ fn membership_change_lists_its_ended_sessions_and_then_the_added_one() {
 #[test]
 fn refusals_retries_and_other_changes_have_no_events() {
     let mut f = Fixture::new();
-    let (id, ticket) = (f.id.clone(), ticket_id(2, 1));
+    let id = f.id.clone();
+    let ticket = ticket_id(2, 1);
     let linking = link(ticket, 2, approval(&f.shard.account(&id), &f.primary, &ticket, 2));
     let [session, _] = [(); 2].map(|()| receipt(&f.shard.by_cluster(linking.clone())).session);
     let laptop = f.shard.account(&id).sessions[1].to_session();
@@ -155,7 +160,9 @@ fn refusals_retries_and_other_changes_have_no_events() {
 #[test]
 fn recovery_has_one_event_when_it_starts_and_one_when_it_is_cancelled() {
     let mut f = Fixture::new();
-    let (id, primary, own) = (f.id.clone(), f.primary.clone(), Actor::Session(f.primary.id));
+    let id = f.id.clone();
+    let primary = f.primary.clone();
+    let own = Actor::Session(f.primary.id);
     let recovery = f.start(HOUR_MS);
     assert_eq!(f.try_start(), recovery);
     f.by_primary(f.step(AccountRecoveryStep::Approve { recovery })).unwrap();
@@ -193,7 +200,8 @@ fn typed_code_has_one_event_however_often_it_is_attached() {
     let mut f = Fixture::new();
     let requester = Requester { device: phone(), location: "Ghent".into() };
     for (account, n) in [(1, 1), (1, 1), (1, 2), (1, 1), (9, 3)].map(|(of, n)| (account(of), n)) {
-        let (ticket, requester) = (ticket_id(2, n), requester.clone());
+        let ticket = ticket_id(2, n);
+        let requester = requester.clone();
         let _ = f.shard.by_cluster(Command::AttachCode { account, ticket, requester, lookup: None });
     }
     f.expect([(); 2].map(|()| (0, EventKind::LinkRequested(requester.clone()))));
@@ -225,7 +233,8 @@ fn numbers_jump_past_those_that_a_disaster_recovery_lost() {
     let recovered = incarnation::account(shard.account(&id), false);
     shard.memory.records.insert(Key::Shard, Record::Shard(incarnation::shard(shard.clock())));
     shard.memory.records.insert(Key::Account(id.clone()), Record::Account(recovered.into()));
-    let (session, platform) = (unknown_session(2), "web".to_owned());
+    let session = unknown_session(2);
+    let platform = "web".to_owned();
     let lost =
         LostSession { account: id.clone(), session, device_key: key(2), key_generation: 1, platform, set_version: 2 };
     shard.by_cluster(Command::Repair(Repair::Readmit(Box::new(lost)))).unwrap();
@@ -258,7 +267,9 @@ fn large_entry_is_written_and_read_in_chained_batches() {
     let delete = |n| invocation(request(1), operator(), Command::Delete { account: account(n), set_version: 2 });
     shard.entry(0, (0..ACCOUNTS).map(delete).collect());
 
-    let (mut batches, mut sizes, mut previous) = (Vec::new(), Vec::new(), EventPosition::default());
+    let mut batches = Vec::new();
+    let mut sizes = Vec::new();
+    let mut previous = EventPosition::default();
     while let read @ [.., last] = &page(&shard, EventsFrom::After(previous.number)).batches[..] {
         sizes.push(read.iter().map(|batch| batch.events.len()).sum::<usize>());
         batches.extend_from_slice(read);
@@ -328,7 +339,8 @@ fn entry_without_retention_writes_no_new_kind_of_record_and_the_rest_is_the_same
         let manifest = Manifest { chunks: 1, ..Manifest::default() };
         let step = HandoffStep::Begin { manifest, timeouts: Default::default() };
         f.by_primary(Command::Handoff { account: id.clone(), companion, step }).unwrap();
-        let (ticket, requester) = (ticket_id(3, 1), Requester::default());
+        let ticket = ticket_id(3, 1);
+        let requester = Requester::default();
         f.shard.by_cluster(Command::AttachCode { account: id, ticket, requester, lookup: None }).unwrap();
         let recovery = f.try_start();
         f.by_primary(f.step(AccountRecoveryStep::Cancel { recovery })).unwrap();
@@ -336,7 +348,8 @@ fn entry_without_retention_writes_no_new_kind_of_record_and_the_rest_is_the_same
         f.shard.delete(&deleted);
         f.shard
     };
-    let (without, mut with) = (run(0), run(RETENTION_MS));
+    let without = run(0);
+    let mut with = run(RETENTION_MS);
     let clock = Clock { last_events: None, ..with.clock() };
     with.memory.records.insert(Key::Shard, Record::Shard(clock));
     let count = with.memory.records.len();

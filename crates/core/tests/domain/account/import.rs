@@ -12,7 +12,8 @@ use kindred_core::state_machine::query::answer;
 use proptest::prelude::*;
 
 fn export_all(shard: &Shard) -> Vec<Bundle> {
-    let (mut all, mut after) = (Vec::new(), None);
+    let mut all = Vec::new();
+    let mut after = None;
     loop {
         let Answer::Export(page) = shard.query(&Query::Export(after)) else {
             panic!("expected an export page");
@@ -112,9 +113,11 @@ fn import_preserves_all_but_epochs_claim_and_audit_trail() {
     assert_eq!((bundle.account.sessions.len(), bundle.tombstones.len(), bundle.linked.len()), (3, 3, 5));
     let mut target = shard_at(50);
     let reply = run_install(&mut target, &bundle);
-    let (set_version, auth_epoch) = (bundle.account.set_version, bundle.account.auth_epoch + 1);
+    let set_version = bundle.account.set_version;
+    let auth_epoch = bundle.account.auth_epoch + 1;
     assert_eq!(reply, Ok(Outcome::Installed { set_version, auth_epoch, again: false }));
-    let (original, imported) = (normalized(&bundle), normalized(&export(&target, &id)));
+    let original = normalized(&bundle);
+    let imported = normalized(&export(&target, &id));
     assert_eq!(imported.account.home_epoch, original.account.home_epoch + 1);
     assert_eq!(imported.account.auth_epoch, original.account.auth_epoch + 1);
     assert_eq!(imported.account.claim, bundle.claim(&request(1), REGION));
@@ -213,7 +216,8 @@ fn invalid_bundle_is_rejected_with_the_field_name() {
     let (source, id, _) = sample_shard();
     let good = export(&source, &id);
     for (at, (what, corrupt)) in corruptions.into_iter().enumerate() {
-        let (mut target, mut bad) = (Shard::default(), good.clone());
+        let mut target = Shard::default();
+        let mut bad = good.clone();
         corrupt(&mut bad);
         assert_eq!(run_install(&mut target, &bad), Err(Rejection::InvalidRequest(what)), "corruption {at}");
         assert_eq!(records(&target.memory), Memory::default());
@@ -530,7 +534,8 @@ fn pages_list_each_live_or_deleted_account_once() {
         }
         expected.push((id, is_deleted));
     }
-    let (mut listed, mut after) = (Vec::new(), None);
+    let mut listed = Vec::new();
+    let mut after = None;
     while let Answer::Export(page) = shard.query(&Query::Export(after))
         && page.last.is_some()
     {

@@ -48,7 +48,8 @@ impl Fixture {
     fn replace(&mut self, by: Principal, n: u8, keep_companions: bool) -> Reply {
         let ends = self.account().sessions;
         let ends = ends.iter().filter(|s| s.role == Role::Primary || !keep_companions).map(|s| s.id).collect();
-        let (account, device) = (self.id.clone(), Device { platform: "phone".into(), ..Device::default() });
+        let account = self.id.clone();
+        let device = Device { platform: "phone".into(), ..Device::default() };
         self.shard.submit(by, Command::ReplacePrimary { account, device_key: key(n), device, keep_companions, ends })
     }
 
@@ -88,7 +89,8 @@ fn lock_suspends_sessions_and_voids_approvals() {
 
     // An approval from before the lock is void, and one under the new epoch is refused too.
     assert_eq!(fixture.shard.by_cluster(approved), refused(Rejection::EpochChanged { auth_epoch: 2 }));
-    let (id, primary) = (fixture.id.clone(), fixture.primary.clone());
+    let id = fixture.id.clone();
+    let primary = fixture.primary.clone();
     let reply = fixture.shard.link(&id, &primary, 51, ApprovalKind::Link);
     assert_eq!(reply, refused(Rejection::AccountLocked));
     let by = fixture.principal(&fixture.primary);
@@ -123,7 +125,8 @@ fn pin_protects_from_siblings_but_not_from_primary() {
     let account = fixture.account();
     assert_eq!(account.sessions, [fixture.primary.clone(), pinned.clone(), fixture.tablet.clone()]);
 
-    let (by, keep) = (fixture.principal(&fixture.tablet), fixture.tablet.id);
+    let by = fixture.principal(&fixture.tablet);
+    let keep = fixture.tablet.id;
     let others = Command::UnlinkOthers { account: fixture.id.clone(), keep, set_version: account.set_version };
     let Ok(Outcome::EndedOthers { tombstones, .. }) = fixture.shard.submit(by, others) else { panic!("refused") };
     assert!(tombstones.is_empty(), "the primary and the pinned session are skipped");
@@ -143,7 +146,8 @@ fn rotation_only_invalidates_the_old_key() {
     let mut fixture = Fixture::new();
     let before = fixture.account();
     let old = fixture.principal(&fixture.laptop);
-    let (session, ticket) = (fixture.laptop.clone(), ticket_id(50, 1));
+    let session = fixture.laptop.clone();
+    let ticket = ticket_id(50, 1);
     // An approval by the old key is in flight during the rotation.
     let approved = approval(&before, &session, &ticket, 50);
     let approver_key = Some(session.device_key);
@@ -187,7 +191,8 @@ fn approval_by_rotated_key_does_not_link() {
     let account = fixture.account();
     let ticket = ticket_id(50, 9);
     fixture.shard.run(open(50, 9)).unwrap();
-    let (by, scan) = (fixture.principal(&fixture.laptop), scan(&account, &fixture.laptop));
+    let by = fixture.principal(&fixture.laptop);
+    let scan = scan(&account, &fixture.laptop);
     fixture.shard.submit(by.clone(), Command::Scan { ticket, scan }).unwrap();
     let approval = approval(&account, &fixture.laptop, &ticket, 50);
     fixture.rotate(by.clone(), &fixture.laptop.clone(), key(70)).unwrap();
@@ -273,7 +278,8 @@ fn replace_primary_must_name_the_sessions_it_ends() {
 #[test]
 fn deletion_leaves_stubs_and_no_personal_data() {
     let mut fixture = Fixture::new();
-    let (id, before) = (fixture.id.clone(), fixture.account());
+    let id = fixture.id.clone();
+    let before = fixture.account();
     let by = fixture.principal(&fixture.primary);
     let unlink = unlink(&id, fixture.tablet.id);
     fixture.shard.submit(by.clone(), unlink).unwrap();
@@ -354,7 +360,8 @@ fn deleted_id_cannot_be_registered_again() {
 fn large_account_is_erased_in_batches() {
     let mut fixture = Fixture::new();
     fixture.shard.skip_checks();
-    let (id, primary) = (fixture.id.clone(), fixture.primary.clone());
+    let id = fixture.id.clone();
+    let primary = fixture.primary.clone();
     let many = TICK_ERASES_MAX + 9;
     for n in 0..many {
         let session = fixture.shard.linked(&id, &primary, 100 + u8::try_from(n % 5).unwrap()).id;
@@ -375,7 +382,8 @@ fn large_account_is_erased_in_batches() {
 #[test]
 fn tombstone_becomes_a_stub_after_its_ttl() {
     let mut fixture = Fixture::new();
-    let (by, session) = (fixture.principal(&fixture.primary), fixture.laptop.id);
+    let by = fixture.principal(&fixture.primary);
+    let session = fixture.laptop.id;
     let unlink = unlink(&fixture.id, session);
     let tombstone = ended(&fixture.shard.submit(by.clone(), unlink.clone()));
     fixture.shard.sleep(TOMBSTONE_TTL_MS - 1);
@@ -396,7 +404,8 @@ fn tombstone_becomes_a_stub_after_its_ttl() {
 #[test]
 fn link_to_deleted_account_is_refused() {
     let mut fixture = Fixture::new();
-    let (account, ticket) = (fixture.account(), ticket_id(50, 1));
+    let account = fixture.account();
+    let ticket = ticket_id(50, 1);
     let command = link(ticket, 50, approval(&account, &fixture.primary, &ticket, 50));
     fixture.delete(operator()).unwrap();
     assert_eq!(

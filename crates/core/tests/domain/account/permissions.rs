@@ -77,7 +77,8 @@ impl Fixture {
     /// The command for the action; `None` for actions that are tested elsewhere.
     fn command(&self, action: Action, target: Target, by: Option<&Session>) -> Option<Command> {
         let account = self.shard.account(&self.id);
-        let (id, set_version) = (self.id.clone(), account.set_version);
+        let id = self.id.clone();
+        let set_version = account.set_version;
         let session = self.target(target).map(|s| s.id);
         Some(match action {
             Action::Unlink => Command::Unlink { account: id, session: session? },
@@ -92,7 +93,8 @@ impl Fixture {
                 Command::UnlinkOthers { account: id, keep: by.map_or(self.primary.id, |s| s.id), set_version }
             }
             Action::ReplacePrimary => {
-                let (device, ends) = (Device::default(), account.sessions.iter().map(|s| s.id).collect());
+                let device = Device::default();
+                let ends = account.sessions.iter().map(|s| s.id).collect();
                 Command::ReplacePrimary { account: id, device_key: key(77), device, keep_companions: false, ends }
             }
             Action::SignOutPrimary => self.shard.sign_out(&id, target == Target::Whole),
@@ -171,7 +173,8 @@ fn single_target_actions_follow_the_table() {
             fixture.lock();
         }
         let Some(command) = fixture.command(action, target, by.as_ref()) else { continue };
-        let (principal, before) = (fixture.principal(actor_kind, target), fixture.live());
+        let principal = fixture.principal(actor_kind, target);
+        let before = fixture.live();
         let reply = fixture.shard.submit(principal, command);
         let gone: Vec<_> = before.difference(&fixture.live()).copied().collect();
         let cell = rule(action, target, actor_kind);
@@ -210,7 +213,8 @@ fn multi_target_actions_follow_the_table() {
             fixture.lock();
         }
         let command = fixture.command(action, Target::Whole, by.as_ref()).unwrap();
-        let (principal, before) = (fixture.principal(actor_kind, Target::Whole), fixture.shard.account(&fixture.id));
+        let principal = fixture.principal(actor_kind, Target::Whole);
+        let before = fixture.shard.account(&fixture.id);
         let reply = fixture.shard.submit(principal, command);
         let context = format!("{actor_kind:?} {action:?}, locked {locked}: {reply:?}");
         let refused = match expected_rejection(rule(action, Target::Whole, actor_kind)) {
@@ -248,7 +252,8 @@ fn links_follow_the_table() {
         if locked {
             fixture.lock();
         }
-        let (id, before) = (fixture.id.clone(), fixture.live());
+        let id = fixture.id.clone();
+        let before = fixture.live();
         let reply = fixture.shard.link(&id, &approver, 50, kind);
         let cell = rule(action, target, actor_kind);
         let context = format!("{actor_kind:?} {action:?} {target:?}, locked {locked}: {reply:?}");
@@ -351,7 +356,8 @@ fn combinations(actions: &[Action]) -> Vec<(Action, Target, bool, ActorKind)> {
 #[test]
 fn rejection_names_the_pinned_session() {
     let mut fixture = Fixture::new();
-    let (by, session) = (fixture.principal(ActorKind::Companion, Target::Whole), fixture.pinned[0].id);
+    let by = fixture.principal(ActorKind::Companion, Target::Whole);
+    let session = fixture.pinned[0].id;
     let reply = fixture.shard.submit(by, unlink(&fixture.id, session));
     assert_eq!(reply, Err(Rejection::SessionPinned { session }));
 }

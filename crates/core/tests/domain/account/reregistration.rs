@@ -54,7 +54,8 @@ fn each_account_starts_afresh_above_the_counters_of_the_last() {
         if is_emptied {
             shard.by_operator(shard.sign_out(&id, true)).unwrap();
         }
-        let (old, old_primary) = (shard.account(&id), primary.id);
+        let old = shard.account(&id);
+        let old_primary = primary.id;
         primary = shard.reregistered(&id, 1);
         let new = shard.account(&id);
         assert!(primary.id != old_primary && primary.seq == laptop.seq + 1);
@@ -106,7 +107,8 @@ fn registration_completes_an_erasure_that_takes_several_ticks() {
 #[test]
 fn old_proofs_and_commands_do_not_apply_even_with_the_same_device_key() {
     let (mut shard, id, old_primary) = Shard::with_account();
-    let (device_key, device) = (key(7), Device::default());
+    let device_key = key(7);
+    let device = Device::default();
     let recovery = |step| Command::AccountRecovery { account: account(1), step };
     let start = AccountRecoveryStep::Start { device_key, device, end_companions: true, wait_ms: 0 };
     shard.submit(Principal::Key(device_key), recovery(start)).unwrap();
@@ -134,11 +136,13 @@ fn old_proofs_and_commands_do_not_apply_even_with_the_same_device_key() {
 #[test]
 fn ticket_that_the_deleted_account_scanned_links_nothing() {
     let (mut shard, id, old_primary) = Shard::with_account();
-    let (old, mut opening) = (shard.account(&id), open(2, 1));
+    let old = shard.account(&id);
+    let mut opening = open(2, 1);
     let Command::Open { ticket, .. } = &mut opening.command else { panic!("expected Open") };
     // In the account's own shard, the approval also decides the link.
     *ticket = TicketId::compose(REGION, Slot::of(key(2).as_bytes()), &key(2), &request(1));
-    let (ticket, by) = (*ticket, session_principal(&old, &old_primary));
+    let ticket = *ticket;
+    let by = session_principal(&old, &old_primary);
     shard.run(opening).unwrap();
     shard.submit(by.clone(), Command::Scan { ticket, scan: scan(&old, &old_primary) }).unwrap();
     let primary = shard.reregistered(&id, 1);
@@ -159,7 +163,8 @@ fn typed_code_finds_only_a_ticket_of_the_current_account() {
     };
     assert_eq!(shard.account(&id).code_index_digest(lookup.digest), lookup.digest, "as at cluster version 2");
     for ticket in [1, 2, 3].map(|n| ticket_id(2, n)) {
-        let (account, requester) = (id.clone(), Requester::default());
+        let account = id.clone();
+        let requester = Requester::default();
         shard.by_cluster(Command::AttachCode { account, ticket, requester, lookup: Some(lookup) }).unwrap();
         assert_eq!(find(&shard), Answer::CodeIndex(Some(ticket)));
         shard.reregistered(&id, 1);
@@ -179,13 +184,14 @@ fn directory_moves_only_to_later_claims() {
     };
     // The directory shard may not have learned of the deletion, or even of the registration.
     for delivered in 1..=3 {
-        let (mut shard, mut earlier) = (Shard::default(), vec![claim(1)]);
+        let mut shard = Shard::default();
+        let mut earlier = vec![claim(1)];
         for command in steps(claim(1)).into_iter().take(delivered) {
             shard.by_cluster(command).unwrap();
         }
         for deleted in [2, 5] {
-            let (claim, state) =
-                (ClaimId::after_deletion(deleted), DirectoryState::Home { home_epoch: first_epoch(deleted) });
+            let claim = ClaimId::after_deletion(deleted);
+            let state = DirectoryState::Home { home_epoch: first_epoch(deleted) };
             let entry = DirectoryEntry { account: account(1), claim, home: OTHER_REGION, state };
             let again = Command::Claim { account: account(1), claim, home: REGION };
             assert_eq!(shard.by_cluster(again), Ok(Outcome::Claimed(entry.clone())), "the home region stays");
@@ -238,7 +244,8 @@ fn view_at_the_version_of_the_deletion_gets_the_new_changes_only_if_it_begins_th
     shard.by_operator(shard.sign_out(&id, true)).unwrap();
     let old = shard.account(&id);
     shard.reregistered(&id, 2);
-    let (empty, listed) = (Set::Digest(set_digest::empty(&id)), Set::Sessions(Vec::new()));
+    let empty = Set::Digest(set_digest::empty(&id));
+    let listed = Set::Sessions(Vec::new());
     for (set, count) in [(Set::Digest(old.set_digest), 0), (listed, 0), (empty, 1)] {
         let query = Query::Reconcile(id.clone(), ClientView { set_version: old.set_version, set });
         let Answer::Reconcile(Some(comparison)) = shard.query(&query) else { panic!("expected a comparison") };
@@ -255,7 +262,8 @@ fn later_account_is_exported_with_the_old_stubs_and_can_be_succeeded_after_its_i
     let Answer::Export(mut page) = source.query(&Query::Export(None)) else { panic!("expected an export page") };
     assert_eq!((page.bundles.len(), page.deleted.take()), (1, Some(Vec::new())));
 
-    let (mut shard, bundle) = (Shard::default(), Box::new(page.bundles.remove(0)));
+    let mut shard = Shard::default();
+    let bundle = Box::new(page.bundles.remove(0));
     shard.by_operator(Command::Install { bundle, claim: claim(2), home: REGION }).unwrap();
     assert_eq!(shard.live(&id), source.live(&id));
     assert_eq!(stub_reason(&shard, &old_laptop), Some(EndReason::AccountDeleted));

@@ -25,16 +25,21 @@ fn every_end_reason_is_published_in_log_order() {
         [10, 11, 12, 13, 14, 15, 16].map(|n| shard.linked(&id, &primary, n));
     shard.pass_quarantine();
     let by = |shard: &Shard, session: &Session| shard.principal(&id, session);
-    let (by_itself, by_sibling, by_primary) = (by(&shard, &first), by(&shard, &seventh), by(&shard, &primary));
+    let by_itself = by(&shard, &first);
+    let by_sibling = by(&shard, &seventh);
+    let by_primary = by(&shard, &primary);
     end(&mut shard, &id, by_itself, &first);
     end(&mut shard, &id, by_sibling, &second);
     end(&mut shard, &id, by_primary, &third);
     end(&mut shard, &id, operator(), &fourth);
     shard.by_operator(Command::Revoke { account: id.clone(), session: fifth.id }).unwrap();
     receipt(&shard.link(&id, &primary, 30, ApprovalKind::LinkReplacing(replaced.id)));
-    let (by_primary, set_version) = (by(&shard, &primary), shard.account(&id).set_version);
+    let by_primary = by(&shard, &primary);
+    let set_version = shard.account(&id).set_version;
     shard.submit(by_primary, Command::UnlinkOthers { account: id.clone(), keep: primary.id, set_version }).unwrap();
-    let (account, device, device_key) = (id.clone(), Device::default(), key(40));
+    let account = id.clone();
+    let device = Device::default();
+    let device_key = key(40);
     let ends = vec![primary.id];
     let replace = Command::ReplacePrimary { account, device_key, device, keep_companions: true, ends };
     shard.by_operator(replace).unwrap();
@@ -100,7 +105,8 @@ fn reads_are_bounded_and_return_whole_entries() {
         let set_version = shard.account(&id).set_version;
         shard.by_operator(Command::Delete { account: id.clone(), set_version }).unwrap();
     }
-    let (mut after, mut page_sizes) = (0, Vec::new());
+    let mut after = 0;
+    let mut page_sizes = Vec::new();
     loop {
         let (last, entries) = revocations_after(&shard, after);
         assert!(entries.iter().all(|(_, revoked)| revoked.sessions.len() == companions + 1));

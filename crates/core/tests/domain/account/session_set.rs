@@ -52,7 +52,8 @@ impl Fixture {
     }
 
     fn unlink(&mut self, actor: &str, target: &str) -> Reply {
-        let (by, session) = (self.principal(actor), self.session(target).id);
+        let by = self.principal(actor);
+        let session = self.session(target).id;
         self.shard.submit(by, unlink(&self.id, session))
     }
 
@@ -78,11 +79,13 @@ impl Fixture {
 #[test]
 fn unlink_permissions() {
     let allowed = |reason: EndReason| format!("{reason:?}");
-    let (by_primary, by_sibling) =
-        (allowed(EndReason::UserUnlinkedFromPrimary), allowed(EndReason::UserUnlinkedFromSibling));
-    let (logout, admin) = (allowed(EndReason::SelfLogout), allowed(EndReason::AdminRevoked));
-    let (no, quarantined, invalid) =
-        ("CallerNotAllowed".to_owned(), "QuarantinedActor".to_owned(), "ProofInvalid".to_owned());
+    let by_primary = allowed(EndReason::UserUnlinkedFromPrimary);
+    let by_sibling = allowed(EndReason::UserUnlinkedFromSibling);
+    let logout = allowed(EndReason::SelfLogout);
+    let admin = allowed(EndReason::AdminRevoked);
+    let no = "CallerNotAllowed".to_owned();
+    let quarantined = "QuarantinedActor".to_owned();
+    let invalid = "ProofInvalid".to_owned();
     let unknown = "SessionUnknown".to_owned();
     let targets = ["primary", "old", "other old", "new", "other new", "stranger"];
     let table = [
@@ -114,7 +117,10 @@ fn unlink_permissions() {
 #[test]
 fn replacing_link_permissions() {
     let targets = ["primary", "old", "other old", "new", "other new", "stranger"];
-    let (yes, no, quarantined, unknown) = ("linked", "CallerNotAllowed", "QuarantinedActor", "SessionUnknown");
+    let yes = "linked";
+    let no = "CallerNotAllowed";
+    let quarantined = "QuarantinedActor";
+    let unknown = "SessionUnknown";
     let table = [
         ("primary", [no, yes, yes, yes, yes, unknown]),
         ("old", [no, yes, yes, yes, yes, unknown]),
@@ -125,7 +131,9 @@ fn replacing_link_permissions() {
     for (actor, row) in table {
         for (target, expected) in targets.iter().zip(row) {
             let mut fixture = Fixture::new();
-            let (id, approver, victim) = (fixture.id.clone(), fixture.session(actor), fixture.session(target).id);
+            let id = fixture.id.clone();
+            let approver = fixture.session(actor);
+            let victim = fixture.session(target).id;
             let before = fixture.live();
             let reply = fixture.shard.link(&id, &approver, 50, ApprovalKind::LinkReplacing(victim));
             let actual = match &reply {
@@ -205,7 +213,8 @@ fn only_the_primary_and_operators_change_the_limit() {
 #[test]
 fn lowered_limit_blocks_links_and_ends_no_session() {
     let mut fixture = Fixture::new();
-    let (before, by) = (fixture.live(), fixture.principal("primary"));
+    let before = fixture.live();
+    let by = fixture.principal("primary");
     fixture.shard.submit(by, Command::SetLimit { account: fixture.id.clone(), limit: 2 }).unwrap();
     assert_eq!(fixture.live(), before);
     let full = |now| refused(Rejection::CompanionLimitReached { now, max: 2 });
@@ -252,7 +261,8 @@ fn links_in_one_entry_both_persist() {
         invocation(request(u64::from(n)), Principal::Cluster, link(ticket, n, approval(&account, &primary, &ticket, n)))
     };
     let replies = shard.entry(0, vec![link(50), link(51)]);
-    let (first, second) = (receipt(&replies[0].0), receipt(&replies[1].0));
+    let first = receipt(&replies[0].0);
+    let second = receipt(&replies[1].0);
     assert_eq!(second.sessions_after, [primary.id, first.session, second.session]);
     assert_eq!(shard.live(&id), second.sessions_after);
 }
@@ -296,7 +306,8 @@ fn link_needs_a_matching_current_approval() {
     for (what, corrupt, expected) in corrupt {
         let mut fixture = Fixture::new();
         fixture.unlink("primary", "old").unwrap();
-        let (account, ticket) = (fixture.account(), ticket_id(50, 1));
+        let account = fixture.account();
+        let ticket = ticket_id(50, 1);
         let mut approval = approval(&account, &fixture.primary, &ticket, 50);
         corrupt(&mut approval, &fixture);
         assert_eq!(fixture.shard.by_cluster(link(ticket, 50, approval)), refused(expected), "{what}");
@@ -316,7 +327,8 @@ fn approval_by_ended_session_is_refused() {
 fn unlink_others_voids_earlier_approval() {
     let mut fixture = Fixture::new();
     let command = fixture.link_command(&fixture.primary);
-    let (by, others) = (fixture.principal("primary"), fixture.others_command(&fixture.primary));
+    let by = fixture.principal("primary");
+    let others = fixture.others_command(&fixture.primary);
     // Even within one entry.
     let entry = vec![invocation(request(1), by, others), invocation(request(2), Principal::Cluster, command)];
     let replies = fixture.shard.entry(0, entry);
@@ -337,23 +349,27 @@ fn unlink_others_raises_epoch_even_if_nothing_ends() {
 #[test]
 fn unlink_others_checks_version_and_kept_session() {
     let mut fixture = Fixture::new();
-    let (by, others) = (fixture.principal("primary"), fixture.others_command(&fixture.primary));
+    let by = fixture.principal("primary");
+    let others = fixture.others_command(&fixture.primary);
     fixture.unlink("primary", "old").unwrap();
     let current = fixture.account().set_version;
     let before = fixture.live();
     assert_eq!(fixture.shard.submit(by, others), Err(Rejection::SetVersionConflict { current }));
     assert_eq!(fixture.live(), before);
     // Keeping another session would end the caller implicitly.
-    let (by, others) = (fixture.principal("other old"), fixture.others_command(&fixture.primary));
+    let by = fixture.principal("other old");
+    let others = fixture.others_command(&fixture.primary);
     assert_eq!(fixture.shard.submit(by, others), Err(Rejection::CallerNotAllowed));
-    let (by, others) = (fixture.principal("operator"), fixture.others_command(&fixture.established[0]));
+    let by = fixture.principal("operator");
+    let others = fixture.others_command(&fixture.established[0]);
     assert_eq!(fixture.shard.submit(by, others), Err(Rejection::SessionUnknown), "the kept session has ended");
 }
 
 #[test]
 fn proof_under_old_epoch_is_rejected() {
     let mut fixture = Fixture::new();
-    let (by, others) = (fixture.principal("primary"), fixture.others_command(&fixture.primary));
+    let by = fixture.principal("primary");
+    let others = fixture.others_command(&fixture.primary);
     let stale = fixture.principal("primary");
     fixture.shard.submit(by, others).unwrap();
     let expected = Err(Rejection::EpochChanged { auth_epoch: 2 });
@@ -386,7 +402,9 @@ fn second_unlink_returns_the_first_tombstone() {
 #[test]
 fn old_unlink_does_not_end_a_relinked_device() {
     let mut fixture = Fixture::new();
-    let (id, primary, first) = (fixture.id.clone(), fixture.primary.clone(), fixture.established[0].clone());
+    let id = fixture.id.clone();
+    let primary = fixture.primary.clone();
+    let first = fixture.established[0].clone();
     let unlink = invocation(request(1), fixture.principal("primary"), unlink(&id, first.id));
     fixture.shard.run(unlink.clone()).unwrap();
     let again = fixture.shard.linked(&id, &primary, 10);
@@ -429,7 +447,8 @@ fn session_ids_differ_even_for_equal_seq() {
     let (mut shard, id, primary) = Shard::with_account();
     let mut recovered = shard.clone();
     recovered.index += 1;
-    let (lost, found) = (shard.linked(&id, &primary, 10), recovered.linked(&id, &primary, 10));
+    let lost = shard.linked(&id, &primary, 10);
+    let found = recovered.linked(&id, &primary, 10);
     assert_eq!(lost.seq, found.seq);
     assert_ne!(lost.id, found.id);
 }
@@ -450,7 +469,8 @@ fn request_id_cannot_be_reused_with_other_arguments() {
     let mut fixture = Fixture::new();
     let by = fixture.principal("primary");
     let end = |session| invocation(request(1), by.clone(), unlink(&fixture.id, session));
-    let (first, other) = (end(fixture.established[0].id), end(fixture.established[1].id));
+    let first = end(fixture.established[0].id);
+    let other = end(fixture.established[1].id);
     let limit = invocation(request(1), by.clone(), Command::SetLimit { account: fixture.id.clone(), limit: 9 });
     let (reply, index) = fixture.shard.entry(0, vec![first.clone()]).remove(0);
     let replies = fixture.shard.entry(0, vec![first, other, limit]);

@@ -53,7 +53,8 @@ fn companions_end_only_if_asked() {
         assert!(tombstones.iter().all(|tombstone| tombstone.actor == actor));
         let after = f.shard.account(&f.id);
         assert_eq!((&after.sessions[..], after.awaits_primary), (&before.sessions[tombstones.len()..], true));
-        let (set_version, auth_epoch) = (before.set_version + 1, before.auth_epoch + 1);
+        let set_version = before.set_version + 1;
+        let auth_epoch = before.auth_epoch + 1;
         assert_eq!(reply, Ok(Outcome::EndedOthers { tombstones, set_version, auth_epoch }));
     }
 }
@@ -89,7 +90,9 @@ fn retry_gets_the_first_reply_and_spares_the_next_primary() {
         f.shard.run(invocation(request(7), operator(), f.shard.sign_out(&f.id, end_companions)))
     };
     let first = send(&mut f, false).unwrap();
-    let (account, device, ends) = (f.id.clone(), Device::default(), Vec::new());
+    let account = f.id.clone();
+    let device = Device::default();
+    let ends = Vec::new();
     let replace = Command::ReplacePrimary { account, device_key: key(9), device, keep_companions: true, ends };
     f.shard.by_operator(replace).unwrap();
     let before = f.shard.account(&f.id);
@@ -100,7 +103,8 @@ fn retry_gets_the_first_reply_and_spares_the_next_primary() {
 #[test]
 fn earlier_approvals_and_the_old_key_no_longer_work() {
     let mut f = Fixture::new();
-    let (ticket, before) = (ticket_id(4, 1), f.shard.account(&f.id));
+    let ticket = ticket_id(4, 1);
+    let before = f.shard.account(&f.id);
     let pending = link(ticket, 4, approval(&before, &f.sessions[1], &ticket, 4));
     f.sign_out(f.by_primary(), false).unwrap();
     assert_eq!(f.shard.by_cluster(pending), refused(Rejection::EpochChanged { auth_epoch: before.auth_epoch + 1 }));
@@ -118,7 +122,9 @@ fn without_a_primary_only_an_operator_can_waive_the_wait() {
         let laptop = f.shard.principal(&f.id, &f.sessions[1]);
         assert_eq!(f.sign_out(laptop, end_companions), Err(Rejection::CallerNotAllowed));
     }
-    let (tombstones, set_version, auth_epoch) = (Vec::new(), before.set_version, before.auth_epoch + 1);
+    let tombstones = Vec::new();
+    let set_version = before.set_version;
+    let auth_epoch = before.auth_epoch + 1;
     assert_eq!(f.sign_out(operator(), false), Ok(Outcome::EndedOthers { tombstones, set_version, auth_epoch }));
     assert_eq!(f.shard.account(&f.id), Account { auth_epoch, awaits_primary: true, ..before });
 }

@@ -47,7 +47,9 @@ impl World {
 
     /// The primary's proof for unlinking `target`, with a nonce of the other region.
     fn proof(&self, number: u64, target: &SessionId) -> DeviceProof {
-        let (account, session, request) = (Some(self.id.clone()), Some(self.primary.id), request(number));
+        let account = Some(self.id.clone());
+        let session = Some(self.primary.id);
+        let request = request(number);
         let nonce = nonce(&OTHER_KEY, REMOTE, self.remote.now()).to_vec();
         let auth_epoch = self.home_account().auth_epoch;
         let proof = DeviceProof { account, session, request, auth_epoch, nonce, signature: Signature([0; 64]) };
@@ -73,7 +75,9 @@ impl World {
     }
 
     fn lift(&mut self, target: &SessionId, number: u64, has_ended: bool) {
-        let (account, session, request) = (self.id.clone(), *target, request(number));
+        let account = self.id.clone();
+        let session = *target;
+        let request = request(number);
         self.remote.by_cluster(Command::Lift { account, session, request, has_ended }).unwrap();
     }
 
@@ -190,9 +194,12 @@ fn rejected_unlink_lifts_the_suspension() {
 #[test]
 fn suspension_needs_a_valid_unlink_by_the_primary() {
     let mut world = World::new();
-    let (laptop, primary, now_ms) = (world.laptop.id, world.primary.id, world.home.now());
+    let laptop = world.laptop.id;
+    let primary = world.primary.id;
+    let now_ms = world.home.now();
     let known = world.home_account();
-    let (proof, of_primary) = (world.proof(50, &laptop), world.proof(51, &primary));
+    let proof = world.proof(50, &laptop);
+    let of_primary = world.proof(51, &primary);
     let is_authorized = |account: &Account, target: &SessionId, proof: &DeviceProof| {
         suspend_command(account, target, proof, now_ms).is_some()
     };
@@ -265,7 +272,8 @@ fn notice_is_renewed_daily_until_expiry() {
 #[test]
 fn suspensions_are_bounded_and_latest_unlink_wins() {
     let mut world = World::new();
-    let (id, primary) = (world.id.clone(), world.primary.clone());
+    let id = world.id.clone();
+    let primary = world.primary.clone();
     let by = |auth_epoch| Principal::Session { session: primary.id, key: public_key(1), auth_epoch };
     let suspend = |n: usize, auth_epoch| {
         let unlink = SignedUnlink {

@@ -95,7 +95,8 @@ impl World {
 
     /// One step of each shard's leader, then one plan. Returns false if nothing changed.
     fn round(&mut self) -> bool {
-        let (mut statuses, mut is_changed) = (BTreeMap::new(), false);
+        let mut statuses = BTreeMap::new();
+        let mut is_changed = false;
         for shard in self.groups.keys().copied().collect::<Vec<_>>() {
             let mut group = self.groups.remove(&shard).unwrap();
             for member in &mut group.members {
@@ -111,7 +112,9 @@ impl World {
             let assigned = self.registry.assignments.get(&shard).into_iter().flat_map(|nodes| nodes.nodes());
             let asking = assigned.filter(|node| !self.health.unreachable.contains(*node));
             let join_requests = asking.map(|node| (node.clone(), self.member(node).replica)).collect();
-            let (home, registry, leader) = (self.map.home(shard), &self.registry, group.leader);
+            let home = self.map.home(shard);
+            let registry = &self.registry;
+            let leader = group.leader;
             let members = &group.members;
             let view =
                 ShardView { shard, home, registry, members, leader, has_keys: true, join_requests: &join_requests };

@@ -34,8 +34,10 @@ fn claim_of(n: u8, by: u8) -> Command {
 
 /// The map after the migration that `started` begins, as its source shard commits it.
 fn completed(started: &ShardMap) -> ShardMap {
-    let (map, mut source) = (started.with_stage(Stage::Moving), Shard::default());
-    let (epoch, transfer) = (map.epoch, map.transfer.unwrap());
+    let map = started.with_stage(Stage::Moving);
+    let mut source = Shard::default();
+    let epoch = map.epoch;
+    let transfer = map.transfer.unwrap();
     for step in [
         SlotMigrationStep::Learn { shard: transfer.from, map: Box::new(map) },
         SlotMigrationStep::Freeze { epoch, slots: transfer.slots },
@@ -119,7 +121,8 @@ fn directory_shards_merge_only_with_each_other() {
 fn only_a_directory_split_needs_version_2_or_changes_the_metadata_shards_header() {
     for (from, version) in [(ShardId(100), ClusterVersion::INITIAL), (METADATA, ClusterVersion::PARTITIONED_DIRECTORY)]
     {
-        let (mut metadata, split) = (Shard::default(), initial_map().split(from).unwrap());
+        let mut metadata = Shard::default();
+        let split = initial_map().split(from).unwrap();
         for map in [split.clone(), split.with_stage(Stage::Moving)] {
             let step = SlotMigrationStep::Decide(Box::new(map));
             assert_eq!(Command::Transfer(step.clone()).required_version(), version);
@@ -145,10 +148,12 @@ fn assert_refuses_writes(shard: &mut Shard) {
 
 #[test]
 fn stale_route_neither_misses_an_entry_nor_claims_twice() {
-    let (mut source, mut destination) = (Shard::default(), Shard::default());
+    let mut source = Shard::default();
+    let mut destination = Shard::default();
     let Ok(Outcome::Claimed(entry)) = source.by_cluster(claim_of(1, 1)) else { panic!("not claimed") };
     source.sleep(HOUR_MS);
-    let (found, read) = (Answer::Directory(Some(entry)), |shard: &Shard| shard.query(&Query::Directory(account(1))));
+    let found = Answer::Directory(Some(entry));
+    let read = |shard: &Shard| shard.query(&Query::Directory(account(1)));
     let learn = |source: &Shard| SlotMigrationStep::Learn { shard: FIRST, map: Box::new(map_of(source)) };
     let split = initial_map().split(METADATA).unwrap();
     for map in [split.clone(), split.with_stage(Stage::Moving)] {
@@ -168,7 +173,8 @@ fn stale_route_neither_misses_an_entry_nor_claims_twice() {
     assert_eq!(run_step(&mut source, SlotMigrationStep::Fence { epoch }), DONE);
     assert_eq!([read(&source), read(&destination)], [Answer::WrongShard, Answer::WrongShard]);
     assert_eq!(run_step(&mut destination, learn(&source)), DONE);
-    let (epoch, keys) = (epoch + 1, source.memory.records.keys().cloned().collect());
+    let epoch = epoch + 1;
+    let keys = source.memory.records.keys().cloned().collect();
     assert_eq!(run_step(&mut source, SlotMigrationStep::Clear { epoch, keys }), DONE);
     assert_eq!(run_step(&mut source, SlotMigrationStep::Finish { epoch }), DONE);
 

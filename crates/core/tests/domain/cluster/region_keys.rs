@@ -34,7 +34,8 @@ fn cluster_publishes_keys_and_operators_rotate_them() {
 fn publish_keeps_existing_keys() {
     let mut shard = Shard::default();
     for n in [1, 2] {
-        let (region, id) = (RegionIndex(n.into()), RegionKeyId([n; 32]));
+        let region = RegionIndex(n.into());
+        let id = RegionKeyId([n; 32]);
         shard
             .by_cluster(Command::RegionKeys(KeyStep::Publish {
                 purpose: Purpose::Ticket,

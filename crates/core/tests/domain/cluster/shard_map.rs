@@ -26,7 +26,9 @@ fn slots_form_maximal_ranges() {
 #[test]
 fn single_account_and_ticket_operations_have_a_slot() {
     let samples = Samples::new();
-    let (ann, ticket, session) = (|| samples.account.id.clone(), ticket_id(2, 1), unknown_session(1));
+    let ann = || samples.account.id.clone();
+    let ticket = ticket_id(2, 1);
+    let session = unknown_session(1);
     let lost = LostSession {
         account: ann(),
         session,
@@ -57,7 +59,8 @@ fn single_account_and_ticket_operations_have_a_slot() {
 #[test]
 fn split_id_is_above_all_initial_ids() {
     let first = map(101, 1);
-    let (last, created) = (ShardId(10_100), ShardId(10_101));
+    let last = ShardId(10_100);
+    let created = ShardId(10_101);
     assert_eq!(
         first.split(last).unwrap().transfer.unwrap().to,
         created,

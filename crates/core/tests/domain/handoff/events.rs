@@ -39,7 +39,8 @@ impl World {
 
     /// Ends the migration after `ms`. Unless it is aborted, the world continues in the destination.
     fn finish_moving(&mut self, ms: u64, is_aborted: bool) {
-        let (account, home_epoch) = (self.ann.clone(), 2);
+        let account = self.ann.clone();
+        let home_epoch = 2;
         let payload = AccountPayload::collect(&self.shard.memory, &account).unwrap().unwrap();
         let before = logged_events(&self.shard.memory);
         self.sleep_and_tick(ms);

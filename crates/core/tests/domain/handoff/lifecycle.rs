@@ -25,7 +25,9 @@ fn progress_never_decreases_and_the_last_chunk_completes() {
         assert_eq!((handoff.is_open(), (handoff.chunks_sent, handoff.chunks_acked)), (true, expected));
     }
     assert_eq!(world.report(Side::Companion, CHUNKS), DONE);
-    let (completed, phone, laptop) = (world.handoff(), world.phone.clone(), world.laptop.clone());
+    let completed = world.handoff();
+    let phone = world.phone.clone();
+    let laptop = world.laptop.clone();
     assert_eq!(completed.state, State::Completed);
 
     world.shard.sleep(1);
@@ -37,7 +39,9 @@ fn progress_never_decreases_and_the_last_chunk_completes() {
 #[test]
 fn begin_replaces_only_own_stalled_or_ended_attempts() {
     let mut world = World::begun();
-    let (phone, tablet, old) = (world.phone.clone(), world.tablet.clone(), world.report_of(Side::Companion, CHUNKS));
+    let phone = world.phone.clone();
+    let tablet = world.tablet.clone();
+    let old = world.report_of(Side::Companion, CHUNKS);
     let begin = |world: &mut World, by: &Session| {
         assert_eq!(world.begin(by), DONE);
         (world.handoff().attempt, world.handoff().source.unwrap())
@@ -75,7 +79,8 @@ fn retried_begin_starts_one_attempt() {
 #[test]
 fn skip_is_final_with_or_without_an_attempt() {
     for (mut world, attempt) in [(World::new(), 0), (World::begun(), 1)] {
-        let (phone, laptop) = (world.phone.clone(), world.laptop.clone());
+        let phone = world.phone.clone();
+        let laptop = world.laptop.clone();
         assert_eq!([world.step(&laptop, HandoffStep::Skip), world.begin(&phone)], [DONE; 2]);
         let handoff = world.handoff();
         assert_eq!((handoff.state, handoff.attempt, handoff.source), (State::Skipped, attempt, Some(phone.id)));
@@ -85,9 +90,12 @@ fn skip_is_final_with_or_without_an_attempt() {
 #[test]
 fn wrong_callers_are_refused() {
     let mut world = World::begun();
-    let (before, phone, laptop, tablet) =
-        (world.handoff(), world.phone.clone(), world.laptop.clone(), world.tablet.clone());
-    let (account, report) = (world.ann.clone(), world.report_of(Side::Companion, CHUNKS));
+    let before = world.handoff();
+    let phone = world.phone.clone();
+    let laptop = world.laptop.clone();
+    let tablet = world.tablet.clone();
+    let account = world.ann.clone();
+    let report = world.report_of(Side::Companion, CHUNKS);
     let forbidden = [
         world.begin(&laptop),
         world.step(&phone, HandoffStep::Skip),
@@ -193,7 +201,8 @@ fn sweep_that_ends_both_sessions_names_the_companion_in_either_order() {
 #[test]
 fn deleting_the_account_removes_its_handoffs() {
     let mut world = World::begun();
-    let (report, set_version) = (world.report_of(Side::Source, 1), world.shard.account(&world.ann).set_version);
+    let report = world.report_of(Side::Source, 1);
+    let set_version = world.shard.account(&world.ann).set_version;
     world.shard.by_operator(Command::Delete { account: world.ann.clone(), set_version }).unwrap();
     assert_eq!(world.shard.by_cluster(Command::ReportHandoffs(vec![report])), DONE);
     assert_eq!((world.stored(), world.timers()), (None, vec![]));
@@ -243,7 +252,8 @@ proptest! {
         let mut world = World::new();
         let account = world.shard.account(&world.ann);
         for (kind, actor, number) in steps {
-            let (by, before) = (&account.sessions[actor], world.stored());
+            let by = &account.sessions[actor];
+            let before = world.stored();
             match kind {
                 0 => drop(world.begin(by)),
                 1 if number == 0 => drop(world.step(by, HandoffStep::Skip)),

@@ -42,7 +42,8 @@ fn moved_handoff_keeps_its_progress_silence_and_deadline() {
     // A destination that is younger than the silence can only understate it.
     for (age_ms, silent_ms) in [(1_000 * HOUR_MS, SILENT_MS), (0, 0)] {
         let mut world = moving();
-        let (account, home_epoch) = (world.ann.clone(), 2);
+        let account = world.ann.clone();
+        let home_epoch = 2;
         let payload = AccountPayload::collect(&world.shard.memory, &account).unwrap().unwrap();
         let mut source = std::mem::replace(&mut world.shard, shard_aged(age_ms));
         assert_eq!(world.shard.by_cluster(Command::Move(MoveStep::Stage(Box::new(payload)))), DONE);
@@ -52,7 +53,8 @@ fn moved_handoff_keeps_its_progress_silence_and_deadline() {
             DONE
         );
 
-        let (handoff, due_ms) = (world.handoff(), age_ms + HANDOFF_TOTAL_MS - SILENT_MS);
+        let handoff = world.handoff();
+        let due_ms = age_ms + HANDOFF_TOTAL_MS - SILENT_MS;
         assert_eq!((handoff.chunks_sent, handoff.chunks_acked, world.timers()), (5, 3, vec![due_ms]));
         assert_eq!((world.shard.now() - handoff.source_liveness.seen_ms, world.stall_owner()), (silent_ms, None));
 
@@ -108,18 +110,22 @@ fn batch_with_a_moving_account_records_nothing() {
     let mut world = in_progress();
     let (bob, _) = world.shard.registered(9);
     assert_eq!(world.shard.by_operator(Command::MoveHome { account: bob.clone(), to: OTHER_REGION }), DONE);
-    let (before, report) = (world.handoff(), world.report_of(Side::Source, 6));
+    let before = world.handoff();
+    let report = world.report_of(Side::Source, 6);
     let reports = vec![report.clone(), Report { account: bob, ..report }];
     assert_eq!((world.shard.by_cluster(Command::ReportHandoffs(reports)), world.handoff()), (MOVING, before));
 }
 
 #[test]
 fn handoff_follows_its_slot() {
-    let (from, to, slots) = (ShardId(100), ShardId(10_000), Slots::range(0..Slot::COUNT));
+    let from = ShardId(100);
+    let to = ShardId(10_000);
+    let slots = Slots::range(0..Slot::COUNT);
     let map = ShardMap::initial(&["north".to_owned()], 1).with_new_shard(from, slots).with_stage(Stage::Moving);
-    let (epoch, run) =
-        (map.epoch, |shard: &mut Shard, step| assert_eq!(shard.by_cluster(Command::Transfer(step)), DONE));
-    let (mut world, mut destination) = (in_progress(), shard_aged(1_000 * HOUR_MS));
+    let epoch = map.epoch;
+    let run = |shard: &mut Shard, step| assert_eq!(shard.by_cluster(Command::Transfer(step)), DONE);
+    let mut world = in_progress();
+    let mut destination = shard_aged(1_000 * HOUR_MS);
     run(&mut world.shard, SlotMigrationStep::Learn { shard: from, map: Box::new(map.clone()) });
     run(&mut destination, SlotMigrationStep::Learn { shard: to, map: Box::new(map) });
     run(&mut world.shard, SlotMigrationStep::Freeze { epoch, slots });

@@ -41,7 +41,8 @@ impl World {
     fn with_event_retention(event_retention_ms: u64) -> Self {
         let (shards, sent) = Default::default();
         let mut world = Self { shards, sent, counter: 1 << 40, event_retention_ms, ann: account(1) };
-        let (ann, home) = (world.ann.clone(), RegionIndex(0));
+        let ann = world.ann.clone();
+        let home = RegionIndex(0);
         world.by_cluster(DIRECTORY, Command::Claim { account: ann.clone(), claim: claim(1), home }).unwrap();
         world.submit(OLD, Principal::Key(key(1)), register(&ann, key(1))).unwrap();
         world
@@ -177,9 +178,12 @@ impl World {
 
     /// Deletes ann and registers her id again, before the directory shard has learned of the deletion.
     fn reregister(&mut self, at: usize) {
-        let (ann, set_version) = (self.ann.clone(), self.stored(at).unwrap().set_version);
+        let ann = self.ann.clone();
+        let set_version = self.stored(at).unwrap().set_version;
         self.submit(at, operator(), Command::Delete { account: ann.clone(), set_version }).unwrap();
-        let (claim, home, device) = (ClaimId::after_deletion(set_version + 1), region(at), Device::default());
+        let claim = ClaimId::after_deletion(set_version + 1);
+        let home = region(at);
+        let device = Device::default();
         self.by_cluster(DIRECTORY, Command::Claim { account: ann.clone(), claim, home }).unwrap();
         let register = Command::Register { account: ann, claim, home, device_key: key(9), device };
         self.submit(at, Principal::Key(key(9)), register).unwrap();
@@ -217,7 +221,8 @@ fn redirect_to(home: usize, home_epoch: u64) -> Redirect {
 #[test]
 fn every_account_record_migrates() {
     let mut world = World::new();
-    let (first, _) = (world.linked(OLD, 2), world.linked(OLD, 3));
+    let first = world.linked(OLD, 2);
+    world.linked(OLD, 3);
     let (by, unlink) = world.unlink(OLD, first);
     world.submit(OLD, by, unlink).unwrap();
     let ticket = ticket_id(4, 9);
@@ -274,7 +279,8 @@ fn every_account_record_migrates() {
         }
         all
     };
-    let (before, after) = (plain(before), plain(after));
+    let before = plain(before);
+    let after = plain(after);
     assert_eq!(before.len(), after.len());
     for ((key, was), (other, is)) in before.iter().zip(&after) {
         assert_eq!((key, without_times(was)), (other, without_times(is)));
@@ -334,7 +340,8 @@ fn links_stay_exactly_once_across_migration() {
 #[test]
 fn stored_reply_survives_migration() {
     let mut world = World::new();
-    let (first, second) = (world.linked(OLD, 2), world.linked(OLD, 3));
+    let first = world.linked(OLD, 2);
+    let second = world.linked(OLD, 3);
     let (by, _) = world.unlink(OLD, first);
     let keep = world.primary(OLD).1.id;
     let others = Command::UnlinkOthers { account: world.ann.clone(), keep, set_version: 3 };
@@ -422,9 +429,11 @@ fn payload_is_kept_while_source_may_be_fenced() {
 #[test]
 fn register_retry_after_migration_gets_same_reply() {
     let mut world = World::new();
-    let (ann, device) = (world.ann.clone(), Device::default());
+    let ann = world.ann.clone();
+    let device = Device::default();
     // Register was the second request. A retry carries the new home region, read from the directory shard.
-    let (original, home) = (request((1 << 40) + 2), RegionIndex(1));
+    let original = request((1 << 40) + 2);
+    let home = RegionIndex(1);
     let register = Command::Register { account: ann, claim: claim(1), home, device_key: key(1), device };
     let primary = world.primary(OLD).1.id;
     world.migrate(OLD, NEW);
@@ -435,7 +444,8 @@ fn register_retry_after_migration_gets_same_reply() {
 #[test]
 fn former_home_status_list_is_updated() {
     let mut world = World::new();
-    let (first, second) = (world.linked(OLD, 2), world.linked(OLD, 3));
+    let first = world.linked(OLD, 2);
+    let second = world.linked(OLD, 3);
     let sessions = world.stored(OLD).unwrap().sessions;
     let target = sessions.iter().find(|session| session.id == first).unwrap().status_index;
     assert_ne!(target, 0);
@@ -477,7 +487,9 @@ fn suspensions_do_not_migrate_with_the_account() {
     let companion = world.linked(OLD, 2);
     let suspend = |world: &mut World, at: usize, known: (Account, Session)| {
         let (account, primary) = known;
-        let (signer, request, auth_epoch) = (primary.id, request(900), account.auth_epoch);
+        let signer = primary.id;
+        let request = request(900);
+        let auth_epoch = account.auth_epoch;
         let unlink = SignedUnlink { signer, request, auth_epoch, nonce: vec![1], signature: Signature([0; 64]) };
         let key = primary.device_key;
         let suspend = Command::Suspend { account: account.id.clone(), session: companion, key, unlink };
@@ -580,10 +592,14 @@ proptest! {
     #[test]
     fn account_has_one_owner_under_any_delivery_order(choices in prop::collection::vec(any::<u32>(), 1..160)) {
         let mut world = World::new();
-        let (mut expected, mut owners, mut n) = (Expected::default(), BTreeSet::from([OLD]), 1);
+        let mut expected = Expected::default();
+        let mut owners = BTreeSet::from([OLD]);
+        let mut n = 1;
         expected.update(&world.served(OLD).unwrap());
         for choice in choices {
-            let (what, at, other) = (choice % 16, (choice / 16 % 3) as usize, (choice / 64) as usize);
+            let what = choice % 16;
+            let at = (choice / 16 % 3) as usize;
+            let other = (choice / 64) as usize;
             match what {
                 0..=3 => {
                     // The client builds its request from the latest state.

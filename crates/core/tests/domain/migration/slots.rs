@@ -41,7 +41,8 @@ struct World {
 
 impl World {
     fn new() -> Self {
-        let (mut source, mut destination) = (Shard::default(), Shard::default());
+        let mut source = Shard::default();
+        let mut destination = Shard::default();
         let (ann, primary) = source.registered(1);
         let laptop = source.linked(&ann, &primary, 2);
         source.sleep(HOUR_MS);
@@ -59,7 +60,8 @@ impl World {
         let slots = map_of(&self.source).remaining_slots();
         assert_eq!(run_step(&mut self.source, SlotMigrationStep::Freeze { epoch: self.epoch, slots }), DONE);
         let records = self.source.memory.records.clone().into_iter().filter(|(key, _)| key.slot().is_some()).collect();
-        let (time_ms, idle_ms) = (self.source.now(), self.source.clock().idle_ms);
+        let time_ms = self.source.now();
+        let idle_ms = self.source.clock().idle_ms;
         let stage_step = SlotMigrationStep::Stage(Box::new(SlotBatch { epoch: self.epoch, time_ms, idle_ms, records }));
         assert_eq!(run_step(&mut self.destination, stage_step.clone()), DONE);
         stage_step
@@ -137,7 +139,8 @@ fn tombstones_and_replies_migrate_with_their_age() {
 #[test]
 fn late_steps_change_nothing() {
     let mut world = World::new();
-    let (stage_step, epoch) = (world.migrate(), world.epoch);
+    let stage_step = world.migrate();
+    let epoch = world.epoch;
     world.unlink(DESTINATION).unwrap();
     let keys = vec![Key::Account(world.ann.clone())];
     let late = [
@@ -162,7 +165,8 @@ fn migrated_ticket_has_one_deadline_and_expires_at_its_owner() {
     let mut world = World::new();
     world.source.is_compact = false;
     world.source.run(open(3, 9)).unwrap();
-    let (id, stage_step) = (ticket_id(3, 9), world.copy());
+    let id = ticket_id(3, 9);
+    let stage_step = world.copy();
     world.destination.sleep(1_000);
     run_step(&mut world.destination, stage_step).unwrap();
     world.fence();
@@ -174,7 +178,8 @@ fn migrated_ticket_has_one_deadline_and_expires_at_its_owner() {
         shard.by_cluster(Command::Expire { tickets: vec![id] }).unwrap();
         assert_eq!(shard.ticket(&id).state, state);
     }
-    let (epoch, keys) = (world.epoch + 1, world.source.memory.records.keys().cloned().collect());
+    let epoch = world.epoch + 1;
+    let keys = world.source.memory.records.keys().cloned().collect();
     run_step(&mut world.source, SlotMigrationStep::Clear { epoch, keys }).unwrap();
     assert_eq!((deadlines(&world.source), world.source.count(|key| key.slot().is_some())), (0, 0));
     assert_eq!(run_step(&mut world.source, SlotMigrationStep::Finish { epoch }), DONE);
@@ -185,7 +190,8 @@ fn compact_ticket_migrates_with_its_replies_and_deadline() {
     let mut world = World::new();
     world.source.is_compact = true;
     world.source.run(open(3, 9)).unwrap();
-    let (id, opened_at) = (ticket_id(3, 9), world.source.index);
+    let id = ticket_id(3, 9);
+    let opened_at = world.source.index;
     world.copy();
     for shard in [&mut world.source, &mut world.destination] {
         shard.sleep(QR_TICKET_TTL_MS);
@@ -195,7 +201,8 @@ fn compact_ticket_migrates_with_its_replies_and_deadline() {
     }
     world.fence();
     world.send_map();
-    let (epoch, keys) = (world.epoch + 1, world.source.memory.records.keys().cloned().collect());
+    let epoch = world.epoch + 1;
+    let keys = world.source.memory.records.keys().cloned().collect();
     run_step(&mut world.source, SlotMigrationStep::Clear { epoch, keys }).unwrap();
     for shard in [&mut world.source, &mut world.destination] {
         shard.sleep(kindred_core::limits::TICK_INTERVAL_MS);
@@ -212,7 +219,8 @@ fn source_status_list_is_updated() {
     let mut world = World::new();
     world.migrate();
     world.unlink(DESTINATION).unwrap();
-    let (account, indexes) = (world.ann.clone(), vec![world.laptop.status_index]);
+    let account = world.ann.clone();
+    let indexes = vec![world.laptop.status_index];
     assert_eq!(
         world.destination.effects(),
         [Effect::RevokeStatusIndexes { account, home: REGION, shard: Some(SOURCE), status_indexes: indexes }]
@@ -233,7 +241,8 @@ fn destination_resumes_account_migration() {
 fn directory_commits_one_map_per_epoch() {
     let mut directory = Shard::default();
     let mut decide = |map: &ShardMap| run_step(&mut directory, SlotMigrationStep::Decide(Box::new(map.clone())));
-    let (split, rival) = (initial_map().split(SOURCE).unwrap(), initial_map().split(ShardId(200)).unwrap());
+    let split = initial_map().split(SOURCE).unwrap();
+    let rival = initial_map().split(ShardId(200)).unwrap();
     let moving = split.with_stage(Stage::Moving);
     assert_eq!(
         [&moving, &split, &split, &rival, &moving].map(&mut decide),
@@ -256,7 +265,8 @@ fn new_shard_serves_after_bootstrap_with_a_fresh_id() {
 #[test]
 fn invalid_reshard_reports_its_reason() {
     let mut map = ShardMap::initial(&["north".to_owned(), "east".to_owned()], SHARDS_PER_REGION_MAX);
-    let (second, third) = (ShardId(101), ShardId(102));
+    let second = ShardId(101);
+    let third = ShardId(102);
     assert_eq!(map.split(SOURCE), Err(ReshardError::TooMany));
     assert_eq!(map.split(ShardId(2)), Err(ReshardError::Empty(ShardId(2))));
     assert_eq!(map.merge(SOURCE, second), Err(ReshardError::FirstShard));
@@ -346,7 +356,8 @@ fn copies_staged_before_an_abort_are_deleted_before_the_next_migration() {
     world.send_map();
     assert_eq!(world.serves_ann(), [true, false]);
 
-    let (kept, staged) = (map.leftovers_of(SOURCE).unwrap(), map.leftovers_of(DESTINATION).unwrap());
+    let kept = map.leftovers_of(SOURCE).unwrap();
+    let staged = map.leftovers_of(DESTINATION).unwrap();
     assert_eq!((kept.slots, staged.slots), (moved, all_slots().without(&moved)));
     assert_eq!(map.without_leftovers(&kept).split(DESTINATION), Err(ReshardError::Leftovers(DESTINATION)));
     assert_eq!(map.without_leftovers(&staged).merge(DESTINATION, SOURCE), Err(ReshardError::Leftovers(DESTINATION)));
@@ -395,7 +406,8 @@ fn source_emptied_by_an_aborted_merge_is_removed_after_the_cleanup() {
     source.skip_checks();
     let second = ShardId(101);
     let map = ShardMap::initial(&["north".to_owned()], 2).merge(second, SOURCE).unwrap();
-    let (epoch, slots) = (map.epoch, map.remaining_slots());
+    let epoch = map.epoch;
+    let slots = map.remaining_slots();
     for step in [
         SlotMigrationStep::Learn { shard: second, map: Box::new(map) },
         SlotMigrationStep::Freeze { epoch, slots },

@@ -23,7 +23,9 @@ const EPOCH: u64 = 3;
 /// One record of every kind that has a timestamp, created at `now_ms`.
 fn records(now_ms: u64) -> Vec<(Key, Record)> {
     let samples = Samples::at(now_ms);
-    let (ann, tablet, until_ms) = (|| account(1), || samples.tablet.clone(), now_ms + 500);
+    let ann = || account(1);
+    let tablet = || samples.tablet.clone();
+    let until_ms = now_ms + 500;
     let ticket = samples.ticket.id;
     let code = AttachedCode {
         ticket,
@@ -99,7 +101,9 @@ fn migrated_timestamps_are_rebased() {
 
 #[test]
 fn migrated_records_get_their_timers() {
-    let (shard, ann, ticket) = (destination_with(records(SOURCE_MS)), || account(1), ticket_id(4, 1));
+    let shard = destination_with(records(SOURCE_MS));
+    let ann = || account(1);
+    let ticket = ticket_id(4, 1);
     let timers = [
         (Timer::TombstoneAgeing(ann(), Samples::new().tablet.session.id), TOMBSTONE_TTL_MS),
         (Timer::OutcomeRemoval(ann(), ticket), OUTCOME_TTL_MS),
@@ -147,7 +151,9 @@ fn account_migration_restarts_unless_fenced() {
 
 #[test]
 fn staged_payload_is_resolved_only_by_its_own_epoch() {
-    let (samples, mut shard, ann) = (Samples::at(SOURCE_MS), destination(), || account(1));
+    let samples = Samples::at(SOURCE_MS);
+    let mut shard = destination();
+    let ann = || account(1);
     let before = Account { home: OTHER_REGION, ..samples.account.clone() };
     let payload = samples.payload(vec![(Key::Account(ann()), Record::Account(before.clone().into()))]);
     shard.by_cluster(Command::Move(MoveStep::Stage(Box::new(payload)))).unwrap();

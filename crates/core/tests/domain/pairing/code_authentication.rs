@@ -30,7 +30,8 @@ impl Fixture {
         let primary = shard.account(&account(1)).sessions[0].clone();
         let ticket = TicketId::compose(OTHER_REGION, Slot::of(public_key(2).as_bytes()), &public_key(2), &request(1));
         let method = Method::Code { account: account(1), wrong_tries: 0 };
-        let (requester, key) = (Requester::default(), Some(TICKET_KEY.id()));
+        let requester = Requester::default();
+        let key = Some(TICKET_KEY.id());
         let open = Command::Open {
             ticket,
             device_key: public_key(2),
@@ -55,8 +56,10 @@ impl Fixture {
 
     fn signed(&self, by: u8, number: u64, of: &AccountId, command: Command, typed: Option<Vec<u8>>) -> Submission {
         let (method, hash) = request_hash::of_command(&command, typed.as_deref()).unwrap();
-        let (account, session) = (Some(of.clone()), Some(self.primary.id));
-        let (request, nonce) = (request(number), nonce(&TICKET_KEY, SHARD, 0).to_vec());
+        let account = Some(of.clone());
+        let session = Some(self.primary.id);
+        let request = request(number);
+        let nonce = nonce(&TICKET_KEY, SHARD, 0).to_vec();
         let mut proof = DeviceProof { account, session, request, auth_epoch: 1, nonce, signature: Signature([0; 64]) };
         proof.signature = signature(by, &proof_bytes(&CLUSTER, method, &proof, &hash));
         let invocation = invocation(request, Principal::Key(key(0xAB)), command);
@@ -110,7 +113,8 @@ fn log_distinguishes_codes_without_revealing_them() {
     let fixture = Fixture::new();
     let authenticated =
         |code: &Code| format!("{:?}", fixture.authenticate(&fixture.attempt(1, 5, code, false)).unwrap());
-    let (right, wrong) = (authenticated(&fixture.code()), authenticated(&fixture.wrong_code()));
+    let right = authenticated(&fixture.code());
+    let wrong = authenticated(&fixture.wrong_code());
     assert_ne!(right, wrong);
     for (text, code) in [(&right, fixture.code()), (&wrong, fixture.wrong_code())] {
         let hex = kindred_core::id::hex(code.letters());
@@ -233,7 +237,8 @@ fn approval_proof_covers_the_match_number() {
     approval.signature = signature(1, &approval_bytes(&CLUSTER, &approval));
     let number = MatchNumber::of(&public_key(2), &fixture.ticket);
     let approve = |number| {
-        let (ticket, approval) = (fixture.ticket, approval.clone());
+        let ticket = fixture.ticket;
+        let approval = approval.clone();
         Command::Approve { ticket, approval, envelope: ENVELOPE.to_vec(), number }
     };
     let valid = fixture.signed(1, 8, &account(1), approve(Some(number)), None);

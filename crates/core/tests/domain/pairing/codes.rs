@@ -262,11 +262,13 @@ fn late_notification_revives_no_code() {
 fn ticket_does_not_reveal_whether_account_exists() {
     let mut pairing = Pairing::opened();
     let absent = AccountId::new(b"nobody").unwrap();
-    let (known, unknown) = (open(101, 5, &account(1)), open(101, 6, &absent));
+    let known = open(101, 5, &account(1));
+    let unknown = open(101, 6, &absent);
     let known = pairing.shard.run(known).unwrap();
     let unknown = pairing.shard.run(unknown).unwrap();
     let (Outcome::Ticket(a), Outcome::Ticket(b)) = (known, unknown) else { panic!("no tickets") };
-    let (mut a, mut b) = (a.as_ref().clone(), b.as_ref().clone());
+    let mut a = a.as_ref().clone();
+    let mut b = b.as_ref().clone();
     let count = |ticket: &Ticket| ticket.replies.as_ref().map(|replies| (replies.inline.len(), replies.has_overflow));
     assert_eq!(count(&a), count(&b));
     (a.id, a.opened_by, a.method, a.replies) = (b.id, b.opened_by, b.method.clone(), b.replies.clone());
@@ -281,7 +283,8 @@ fn ticket_does_not_reveal_whether_account_exists() {
 #[test]
 fn second_account_scan_marks_ticket_contested() {
     let mut shard = Shard::default();
-    let (ann, bob) = (shard.registered(1), shard.registered(2));
+    let ann = shard.registered(1);
+    let bob = shard.registered(2);
     shard.run(crate::support::open(NEW, 77)).unwrap();
     let ticket = ticket_id(NEW, 77);
     let scans = |shard: &mut Shard, scanner: &(AccountId, Session)| {
@@ -333,7 +336,8 @@ fn event() -> impl Strategy<Value = Event> {
 /// needs the match number; and the attached code is never on the closed list.
 fn check_history(events: &[Event]) -> Result<(), TestCaseError> {
     let mut pairing = Pairing::opened();
-    let (first, mut counted) = (pairing.ticket, BTreeSet::new());
+    let first = pairing.ticket;
+    let mut counted = BTreeSet::new();
     for event in events {
         let before = pairing.shard.ticket(&first);
         match event {
@@ -360,7 +364,8 @@ fn check_history(events: &[Event]) -> Result<(), TestCaseError> {
             Event::OpenAnother(n) => _ = pairing.shard.run(open(*n, 900, &pairing.ann.0.clone())),
             Event::Deliver => pairing.deliver_notifications(),
             Event::Redeliver { late } => {
-                let (account, ticket) = (pairing.ann.0.clone(), first);
+                let account = pairing.ann.0.clone();
+                let ticket = first;
                 let _ = pairing.shard.by_cluster(match late {
                     0 => Command::AttachCode { account, ticket, requester: Requester::default(), lookup: None },
                     1 => Command::HoldCode { account, ticket },

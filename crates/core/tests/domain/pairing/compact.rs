@@ -71,8 +71,10 @@ struct Pairing {
 impl Pairing {
     fn new(shard: &Shard, of: u8, n: u8) -> Self {
         let account = shard.account(&account(of));
-        let (primary, device_key) = (&account.sessions[0], key(n));
-        let (principal, id) = (session_principal(&account, primary), |step| request(account.auth_epoch + step));
+        let primary = &account.sessions[0];
+        let device_key = key(n);
+        let principal = session_principal(&account, primary);
+        let id = |step| request(account.auth_epoch + step);
         let ticket = TicketId::compose(REGION, Slot::of(device_key.as_bytes()), &device_key, &request(0));
         let terms = Some(TicketTerms {
             policy_version: 0,
@@ -82,7 +84,9 @@ impl Pairing {
             companions_max: None,
             code_tries_max: 5,
         });
-        let (method, requester, key) = (Method::Qr, Requester::default(), Some(TICKET_KEY.id()));
+        let method = Method::Qr;
+        let requester = Requester::default();
+        let key = Some(TICKET_KEY.id());
         let open =
             Command::Open { ticket, device_key, method, requester, key, terms, code_digest: None, context: None };
         let approval = approval(&account, primary, &ticket, n);
@@ -131,7 +135,9 @@ fn measure(shard: &mut Shard, commands: Vec<Invocation>) -> (Vec<Key>, [Vec<Key>
     }
     let missed_by_authenticate = view.missed.take();
     let Shard { is_compact, event_retention_ms, .. } = *shard;
-    let (elapsed_ms, wall_ms, entropy) = (0, 0, [0; 32]);
+    let elapsed_ms = 0;
+    let wall_ms = 0;
+    let entropy = [0; 32];
     let entry =
         Entry { elapsed_ms, wall_ms, entropy, assigns_status_indexes: true, is_compact, event_retention_ms, commands };
     let written = apply(&view, &entry, shard.index + 1, REGION).unwrap().changes.into_iter().map(|(key, _)| key);
@@ -305,7 +311,8 @@ fn rolled_back_ticket_does_not_link_twice() {
             false => (Rejection::DeviceKeyAlreadyLinked { session }, Command::Tick),
         };
         shard.by_operator(change).unwrap();
-        let (pairing, live) = (roll_back(&mut shard, scanned), shard.live(&account(1)));
+        let pairing = roll_back(&mut shard, scanned);
+        let live = shard.live(&account(1));
         for late in [pairing.link.clone(), pairing.cancel()] {
             assert_eq!(shard.clone().by_cluster(late), refused(reason.clone()));
         }

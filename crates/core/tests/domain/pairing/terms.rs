@@ -61,7 +61,8 @@ impl Fixture {
 
     /// Opens a ticket in Lyon for the device with `key(n)`.
     fn open(&mut self, n: u8, method: Method, terms: Option<TicketTerms>) -> TicketId {
-        let (ticket, requester) = (ticket_id(n, 1), Requester { location: "Lyon".into(), ..Requester::default() });
+        let ticket = ticket_id(n, 1);
+        let requester = Requester { location: "Lyon".into(), ..Requester::default() };
         let code_digest = (method != Method::Qr && terms.is_some()).then(|| digest(&ticket));
         let region_key = Some(TICKET_KEY.id());
         let open = Command::Open {
@@ -286,9 +287,12 @@ fn slot_migration_keeps_the_index_and_the_early_removal() {
 
 /// A request to open a CODE ticket, signed with a nonce from shard time 0.
 fn signed_open() -> (TicketId, Submission) {
-    let (device_key, request) = (public_key(2), request(1));
+    let device_key = public_key(2);
+    let request = request(1);
     let ticket = TicketId::compose(OTHER_REGION, Slot::of(device_key.as_bytes()), &device_key, &request);
-    let (method, requester, code_digest) = (code_method(), Requester::default(), Some(Digest([7; 32])));
+    let method = code_method();
+    let requester = Requester::default();
+    let code_digest = Some(Digest([7; 32]));
     let command = Command::Open {
         ticket,
         device_key,
@@ -300,7 +304,8 @@ fn signed_open() -> (TicketId, Submission) {
         context: None,
     };
     let (method, hash) = request_hash::of_command(&command, None).unwrap();
-    let (nonce, unsigned) = (nonce(&TICKET_KEY, SHARD, 0).to_vec(), Signature([0; 64]));
+    let nonce = nonce(&TICKET_KEY, SHARD, 0).to_vec();
+    let unsigned = Signature([0; 64]);
     let mut proof = DeviceProof { account: None, session: None, request, auth_epoch: 0, nonce, signature: unsigned };
     proof.signature = signature(2, &proof_bytes(&CLUSTER, method, &proof, &hash));
     let invocation = invocation(request, Principal::Key(device_key), command);
@@ -318,7 +323,8 @@ fn signed_open() -> (TicketId, Submission) {
 
 #[test]
 fn replayed_open_does_not_revive_a_removed_ticket() {
-    let (mut shard, (ticket, open)) = (Shard::default(), signed_open());
+    let mut shard = Shard::default();
+    let (ticket, open) = signed_open();
     let authenticate_at =
         |shard: &Shard, now_ms| authenticate(&shard.memory, &context(now_ms), &open).unwrap().map_err(Box::new);
     let authenticated = authenticate_at(&shard, OPEN_NONCE_TTL_MS).unwrap();

@@ -37,7 +37,8 @@ impl Pairing {
 
     fn at(state: &str) -> Self {
         let mut shard = Shard::default();
-        let (ann, bob) = (shard.registered(1), shard.registered(2));
+        let ann = shard.registered(1);
+        let bob = shard.registered(2);
         let mut pairing = Self { shard, ann, bob, ticket: ticket_id(NEW, OPENED_BY) };
         let path: &[&str] = match state {
             "none" => &[],
@@ -75,8 +76,10 @@ impl Pairing {
 
     fn step(&mut self, step: &str) -> Reply {
         let ticket = self.ticket;
-        let (ann, bob) = (self.shard.account(&self.ann.0), self.shard.account(&self.bob.0));
-        let (by_ann, by_bob) = (session_principal(&ann, &self.ann.1), session_principal(&bob, &self.bob.1));
+        let ann = self.shard.account(&self.ann.0);
+        let bob = self.shard.account(&self.bob.0);
+        let by_ann = session_principal(&ann, &self.ann.1);
+        let by_bob = session_principal(&bob, &self.bob.1);
         let by_device = Principal::Key(key(NEW));
         if let Some(step) = step.strip_prefix("late ") {
             self.shard.sleep(limits::QR_TICKET_TTL_MS);
@@ -446,7 +449,8 @@ fn expire_is_bounded() {
 #[test]
 fn full_pairing_produces_a_matching_receipt() {
     let (mut shard, id, primary) = Shard::with_account();
-    let (ticket, account) = (ticket_id(50, 1), shard.account(&id));
+    let ticket = ticket_id(50, 1);
+    let account = shard.account(&id);
     shard.run(open(50, 1)).unwrap();
     shard
         .submit(session_principal(&account, &primary), Command::Scan { ticket, scan: scan(&account, &primary) })

@@ -13,7 +13,8 @@ fn link_over_limit_or_skipped_version_is_detected() {
     let mut samples = Samples::new();
     let before = samples.account.clone();
     samples.shard.linked(&before.id, &before.sessions[0], 9);
-    let (after, change) = (samples.shard.account(&before.id), samples.change(5));
+    let after = samples.shard.account(&before.id);
+    let change = samples.change(5);
     assert_eq!(check_change(&before, &after, &change), Ok(()));
     assert!(
         check_change(&before, &Account { companion_limit: 1, ..after.clone() }, &change).unwrap_err().contains("I8")

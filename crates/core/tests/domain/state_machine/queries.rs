@@ -315,7 +315,8 @@ fn invalid_link_change_is_detected() {
         ("I22", |a, _| a.auth_epoch -= 1),
     ];
     for (n, (invariant, corrupt)) in corruptions.into_iter().enumerate() {
-        let (mut after, mut change) = (after.clone(), change.clone());
+        let mut after = after.clone();
+        let mut change = change.clone();
         corrupt(&mut after, &mut change);
         let violation = check_change(&before, &after, &change).unwrap_err();
         assert!(violation.contains(invariant), "{n}: {violation}");
@@ -335,7 +336,8 @@ fn missing_or_wrong_tombstone_is_detected() {
     let session = shard.linked(&id, &primary, 10);
     let before = shard.account(&id);
     shard.by_operator(unlink(&id, session.id)).unwrap();
-    let (after, change) = (shard.account(&id), changes(&shard, &id, 2).remove(0));
+    let after = shard.account(&id);
+    let change = changes(&shard, &id, 2).remove(0);
     assert_eq!(check_change(&before, &after, &change), Ok(()));
     type Corruption = fn(&mut Account, &mut SetChange);
     let corruptions: [(&str, Corruption); 4] = [
@@ -345,7 +347,8 @@ fn missing_or_wrong_tombstone_is_detected() {
         ("I3", |a, c| a.sessions.push(c.ended[0].session.clone().into())),
     ];
     for (invariant, corrupt) in corruptions {
-        let (mut after, mut change) = (after.clone(), change.clone());
+        let mut after = after.clone();
+        let mut change = change.clone();
         corrupt(&mut after, &mut change);
         let violation = check_change(&before, &after, &change).unwrap_err();
         assert!(violation.contains(invariant), "{violation}");

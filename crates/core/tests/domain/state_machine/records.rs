@@ -12,7 +12,8 @@ use crate::support::*;
 
 #[test]
 fn session_records_its_device() {
-    let (mut shard, ann) = (Shard::default(), account(1));
+    let mut shard = Shard::default();
+    let ann = account(1);
     let device = |platform: &str| Device { platform: platform.into(), ..Device::default() };
     let platforms =
         |shard: &Shard| shard.account(&ann).sessions.into_iter().map(|s| s.device.platform.clone()).collect::<Vec<_>>();
@@ -24,7 +25,8 @@ fn session_records_its_device() {
         device: device("ios"),
     };
     shard.submit(Principal::Key(key(1)), register).unwrap();
-    let (known, ticket) = (shard.account(&ann), ticket_id(2, 1));
+    let known = shard.account(&ann);
+    let ticket = ticket_id(2, 1);
     let approval = approval(&known, &known.sessions[0], &ticket, 2);
     let link = Command::Link {
         ticket,
@@ -80,7 +82,8 @@ fn idle_clock_stops_without_activity() {
 
 #[test]
 fn code_retention_restarts_only_on_change() {
-    let (mut shard, ann) = (Samples::new().shard, || account(1));
+    let mut shard = Samples::new().shard;
+    let ann = || account(1);
     let [first, second] = [1, 2].map(|n| ticket_id(7, n));
     let attach = |ticket| Command::AttachCode { account: ann(), ticket, requester: Default::default(), lookup: None };
     let hold = |ticket| Command::HoldCode { account: ann(), ticket };
@@ -115,7 +118,8 @@ fn code_retention_restarts_only_on_change() {
 
 #[test]
 fn directory_entry_resolves_staged_payload() {
-    let (mut shard, ann) = (Shard::default(), || account(1));
+    let mut shard = Shard::default();
+    let ann = || account(1);
     shard.by_cluster(Command::Claim { account: ann(), claim: claim(1), home: REGION }).unwrap();
     let Answer::Directory(Some(entry)) = shard.query(&Query::Directory(ann())) else { panic!("no entry") };
     let at = |home, home_epoch| {

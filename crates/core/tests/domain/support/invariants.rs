@@ -236,7 +236,8 @@ fn check_revocations(before: &Memory, after: &Memory) {
         after.records.iter().filter(|(key, _)| !before.records.contains_key(key)).filter_map(as_batch).collect();
     let named: BTreeSet<_> = new.iter().flat_map(|(_, revoked)| &revoked.sessions).map(|stub| stub.session).collect();
     assert!(ended(after).difference(&ended(before)).eq(&named), "the revocation feed differs from the ended sessions");
-    let (previous, current) = (clock(before), clock(after));
+    let previous = clock(before);
+    let current = clock(after);
     match &new[..] {
         [] => assert_eq!(previous.last_revoked, current.last_revoked),
         [(log_index, revoked)] => {

@@ -43,7 +43,8 @@ impl Samples {
     }
 
     pub fn payload(&self, records: Vec<(Key, Record)>) -> AccountPayload {
-        let (account, time_ms) = (self.account.id.clone(), self.shard.now());
+        let account = self.account.id.clone();
+        let time_ms = self.shard.now();
         AccountPayload { account, from: OTHER_REGION, shard: None, home_epoch: 2, time_ms, idle_ms: 0, records }
     }
 
@@ -60,7 +61,8 @@ impl Samples {
     }
 
     pub fn approved(&self, envelope: Vec<u8>) -> Ticket {
-        let (scan, approval) = (self.scan(), approval(&self.account, &self.laptop, &self.ticket.id, 4));
+        let scan = self.scan();
+        let approval = approval(&self.account, &self.laptop, &self.ticket.id, 4);
         let state = TicketState::Approved {
             scan,
             approval,

@@ -283,7 +283,9 @@ impl Action for admin::SweepSessionsRequest {
     }
 
     fn counts(reply: &Self::Reply) -> Option<String> {
-        let (mut warned, mut ended, mut refused) = (0, 0, 0);
+        let mut warned = 0;
+        let mut ended = 0;
+        let mut refused = 0;
         for swept in &reply.sessions {
             match swept.what {
                 Some(swept_session::What::WarnedEndsInMs(_)) => warned += 1,
@@ -416,7 +418,8 @@ impl Action for admin::ChangeRolloutRequest {
     type Reply = admin::ChangeRolloutReply;
 
     fn subject(&self) -> Option<Subject> {
-        let (version, action) = (self.policy_version, self.action().as_str_name());
+        let version = self.policy_version;
+        let action = self.action().as_str_name();
         Some(Subject::default().with(format!("policy_version={version} action={action} note={}", self.note)))
     }
 }

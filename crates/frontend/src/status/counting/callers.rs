@@ -87,7 +87,8 @@ impl Callers {
         leaders.dedup();
         leaders.retain(|leader| *leader != shards.node_name());
         for leader in leaders {
-            let (mut state, Caller { app, address }) = (self.state.lock(), caller.clone());
+            let mut state = self.state.lock();
+            let Caller { app, address } = caller.clone();
             let notes = state.outgoing.entry(leader).or_default();
             notes.extend((notes.len() < QUEUED_MAX).then(|| CallerNote { subject: subject.to_vec(), app, address }));
             self.start_flushing(&mut state);
@@ -141,7 +142,8 @@ impl Callers {
             overdue.into_iter().for_each(|count| count(&Caller::default()));
             for (node, callers) in outgoing {
                 // In a task of its own, so that a silent node delays no other.
-                let (shards, request) = (shards.clone(), HealthRequest { callers, ..HealthRequest::default() });
+                let shards = shards.clone();
+                let request = HealthRequest { callers, ..HealthRequest::default() };
                 tokio::spawn(async move { shards.peer_health(node, request).await });
             }
             if is_last {
@@ -151,7 +153,8 @@ impl Callers {
     }
 
     fn take_due(&self) -> (BTreeMap<String, Vec<CallerNote>>, Vec<Count>, bool) {
-        let (mut guard, mut overdue) = (self.state.lock(), Vec::new());
+        let mut guard = self.state.lock();
+        let mut overdue = Vec::new();
         let State { waiting, deadlines, outgoing, flushes, is_flushing, .. } = &mut *guard;
         *flushes += 1;
         deadlines.retain(|(deadline, subject)| {

@@ -198,7 +198,8 @@ fn open_refusal(
         return None;
     }
     let key = PublicKey::from_slice(key)?;
-    let (region, slot) = (shards.region(), Slot::of(key.as_bytes()));
+    let region = shards.region();
+    let slot = Slot::of(key.as_bytes());
     let request = request.filter(|_| failure.reason.side_effects_possible());
     let origin = Origin { sources: Vec::from_iter(address.map(address_source)), ..new_origin(shards, device, &key) };
     Some(Refusal {
@@ -217,7 +218,9 @@ fn step_refusal(
     ticket: Option<&Ticket>,
     failure: &Failure,
 ) -> Option<Refusal> {
-    let (stage, account, id) = (step.stage, &step.account, step.ticket);
+    let stage = step.stage;
+    let account = &step.account;
+    let id = step.ticket;
     let mut class = classify(stage, failure)?;
     let scan = ticket.and_then(|ticket| match &ticket.state {
         TicketState::Scanned(scan) | TicketState::Approved { scan, .. } => Some(scan),

@@ -61,7 +61,8 @@ impl Counts {
     pub(in crate::status) fn count_after(&self, delay_ms: u64, origin: &Origin, observations: &[Observation]) {
         let Some(map) = self.shards.upgrade().map(|shards| shards.map()) else { return };
         let region = |index: u32| map.regions.get(index as usize).map_or(UNKNOWN, |region| region.name.as_str());
-        let (app, cohort) = ((&*origin.platform, &*origin.app_version), cohort(origin.arm.map(|arm| arm.is_candidate)));
+        let app = (&*origin.platform, &*origin.app_version);
+        let cohort = cohort(origin.arm.map(|arm| arm.is_candidate));
         let approver = origin.approver.as_ref().map(|app| (&*app.platform, &*app.version));
         let key = SegmentKey::new(region(origin.region), app, origin.policy_version, cohort)
             .with_approver(origin.home.map_or("", region), approver);
@@ -131,7 +132,8 @@ impl Counts {
     /// The counts of each minute that has changed since the last call.
     pub(in crate::status) fn take_changed_minutes(&self) -> Vec<Snapshot> {
         let mut recorder = self.recorder.lock();
-        let (minutes, windows) = (recorder.take_changed_minutes(self.now_ms()), recorder.windows());
+        let minutes = recorder.take_changed_minutes(self.now_ms());
+        let windows = recorder.windows();
         drop(recorder);
         minutes.into_iter().map(|number| windows.minute(number)).collect()
     }

@@ -112,7 +112,9 @@ impl Endings {
     }
 
     pub(in crate::status) fn enqueue(self: &Arc<Self>, refusal: Refusal) {
-        let (now_ms, attempt, mut queue) = (self.counts.now_ms(), refusal.ending.attempt, self.queue.lock());
+        let now_ms = self.counts.now_ms();
+        let attempt = refusal.ending.attempt;
+        let mut queue = self.queue.lock();
         if queue.is_repeat(now_ms, attempt, refusal.class, refusal.ending.reason) {
             return;
         }
@@ -162,7 +164,8 @@ impl Endings {
         if !self.shards.upgrade().is_some_and(|shards| shards.registry().is_partial()) {
             return;
         }
-        let (now_ms, mut progress) = (self.counts.now_ms(), self.progress.lock());
+        let now_ms = self.counts.now_ms();
+        let mut progress = self.progress.lock();
         for event in events {
             let Event::Ticket(event) = event else { continue };
             let (reached, attempts) = progress_of(event);
@@ -177,7 +180,8 @@ impl Endings {
 
     /// Whether this node has recently proposed the step at which `ending` failed, or a later one.
     fn has_progressed(&self, ending: &Ending) -> bool {
-        let (now_ms, mut progress) = (self.counts.now_ms(), self.progress.lock());
+        let now_ms = self.counts.now_ms();
+        let mut progress = self.progress.lock();
         let stages = [pb::Stage::Open, pb::Stage::Scan, pb::Stage::Approve, pb::Stage::Link];
         stages
             .into_iter()
@@ -236,13 +240,15 @@ impl Endings {
         let peers = shards.health_peers().into_iter().filter_map(|(name, can_answer)| can_answer.then_some(name));
         let mut nodes: Vec<String> = peers.chain([own.clone()]).collect();
         nodes.sort();
-        let (mut leaders, mut batches) = (BTreeMap::new(), BTreeMap::<usize, Vec<Ending>>::new());
+        let mut leaders = BTreeMap::new();
+        let mut batches = BTreeMap::<usize, Vec<Ending>>::new();
         for Refusal { ending, shard, .. } in due {
             let leader = leaders.entry(shard).or_insert_with(|| nodes.binary_search(&shards.leader(shard?)?).ok());
             let node = leader.unwrap_or((ending.attempt % nodes.len() as u64) as usize);
             batches.entry(node).or_default().push(ending);
         }
-        let (nodes, own) = (&nodes, &own);
+        let nodes = &nodes;
+        let own = &own;
         let sends = batches.into_iter().map(|(node, endings)| async move {
             let request = || HealthRequest { endings: endings.clone(), ..HealthRequest::default() };
             if nodes[node] == *own || shards.peer_health(nodes[node].clone(), request()).await.is_none() {

@@ -28,7 +28,8 @@ pub(in crate::status) fn count_event(monitor: &Monitor, shard: ShardId, event: &
 }
 
 fn count_ticket(monitor: &Monitor, event: &TicketEvent, is_proposer: bool) {
-    let (counts, scan) = (&monitor.counts, || hash(&[b"scan", event.ticket.as_bytes()]));
+    let counts = &monitor.counts;
+    let scan = || hash(&[b"scan", event.ticket.as_bytes()]);
     // An unfinished scan counts on the node that counted the scan, even after a change of leader. Otherwise a node
     // that restarts would take away the scans and leave their failures.
     let unfinished = match &event.step {
@@ -47,9 +48,11 @@ fn count_ticket(monitor: &Monitor, event: &TicketEvent, is_proposer: bool) {
     if matches!(event.step, TicketStep::Scanned { .. }) {
         counts.add_own_scan(scan());
     }
-    let (counts, event) = (counts.clone(), event.clone());
+    let counts = counts.clone();
+    let event = event.clone();
     monitor.callers.when_known(event.ticket.0, move |caller| {
-        let (home, sources) = (Some(approver.home.0.into()), caller.sources(approver.account.as_bytes()));
+        let home = Some(approver.home.0.into());
+        let sources = caller.sources(approver.account.as_bytes());
         let origin = Origin { home, approver: caller.app.clone(), sources, ..origin };
         // A scan and its failure both count at the deadline, so that every window has both or neither.
         if let Some(reason) = unfinished {
@@ -77,7 +80,8 @@ fn count_step(counts: &Counts, origin: Origin, event: &TicketEvent) {
                 (true, false) => Stage::Approve,
                 (false, false) => Stage::Scan,
             };
-            let (failure, attempt) = (Failure::from(reason), device_attempt(event.device_key.as_bytes()));
+            let failure = Failure::from(reason);
+            let attempt = device_attempt(event.device_key.as_bytes());
             if let Some(class) = classify(stage, &failure) {
                 counts.count_ending(&ending(attempt, origin, stage, failure.reason, class == Class::Declined));
             }

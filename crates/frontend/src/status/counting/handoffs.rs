@@ -123,7 +123,8 @@ impl Handoffs {
     }
 
     fn follow(self: &Arc<Self>, shard: ShardId, companion: &Companion, after_ms: u64, is_counted: bool) {
-        let (due_ms, mut schedule) = (self.counts.now_ms() + after_ms, self.schedule.lock());
+        let due_ms = self.counts.now_ms() + after_ms;
+        let mut schedule = self.schedule.lock();
         schedule.put(key(companion), Followed { shard, due_ms, progress: None, is_counted });
         if let Ok(runtime) = tokio::runtime::Handle::try_current()
             && !std::mem::replace(&mut schedule.is_running, true)
@@ -190,7 +191,9 @@ impl Handoffs {
             self.counts.count(&origin, &observations);
             return None;
         };
-        let (counts, endings, account) = (self.counts.clone(), self.endings.clone(), key.0.clone());
+        let counts = self.counts.clone();
+        let endings = self.endings.clone();
+        let account = key.0.clone();
         let is_remote = is_remote(shards.as_ref(), &id);
         self.callers.when_known(id.0, move |caller| {
             let origin = Origin { approver: caller.app.clone(), sources: caller.sources(account.as_bytes()), ..origin };
@@ -211,7 +214,8 @@ fn judge(answer: &HandoffsAnswer, session: SessionId, followed: &mut Followed) -
         let is_live = answer.account.live_sessions().any(|live| live.id == session);
         return (None, is_live.then_some(Observation::Unfinished(Stage::History, "NOT_BEGUN")));
     };
-    let (now_ms, stall_ms) = (answer.committed_ms, handoff.timeouts.stall_ms);
+    let now_ms = answer.committed_ms;
+    let stall_ms = handoff.timeouts.stall_ms;
     if !handoff.is_open() || followed.is_counted || answer.is_read_only {
         followed.progress = None;
         return (handoff.is_open().then_some(stall_ms), None);

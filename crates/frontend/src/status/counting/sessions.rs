@@ -68,13 +68,16 @@ impl SessionCall {
 }
 
 pub(super) fn count_sign_out(monitor: &Monitor, SignOut { account, reason, command, actor }: &SignOut) {
-    let (counts, reason) = (monitor.counts.clone(), convert::end_reason(*reason).as_str_name());
+    let counts = monitor.counts.clone();
+    let reason = convert::end_reason(*reason).as_str_name();
     counts.count_sign_out(reason);
-    let (account, linked_as) = (account.clone(), actor.as_ref().map(App::from));
+    let account = account.clone();
+    let linked_as = actor.as_ref().map(App::from);
     let is_by_device = linked_as.is_some();
     let linked_as = linked_as.unwrap_or_else(|| App { platform: OPERATOR.to_owned(), version: String::new() });
     let count = move |caller: &Caller| {
-        let (app, sources) = (caller.app.clone().unwrap_or(linked_as), caller.sources(account.as_bytes()));
+        let app = caller.app.clone().unwrap_or(linked_as);
+        let sources = caller.sources(account.as_bytes());
         counts.count_session(one(SessionEvent::SignedOut, reason, Some(app), &sources));
     };
     if is_by_device { monitor.callers.when_known(command.0, count) } else { count(&Caller::default()) }

@@ -19,7 +19,8 @@ use crate::status::counting::counts::cohort;
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn describe_ticket(router: &ShardRouter, id: &TicketId) -> Result<pb::GetTicketReply, Failure> {
-    let (shard, query) = (router.ticket_shard(id)?, Query::Ticket(*id));
+    let shard = router.ticket_shard(id)?;
+    let query = Query::Ticket(*id);
     let fresh = tokio::time::timeout(LEADER_TIMEOUT, router.query(shard, query.clone(), Consistency::Linearizable));
     let (read, is_stale) = match fresh.await {
         Ok(Ok(read)) => (read, false),

@@ -45,7 +45,8 @@ impl TicketLog {
         let Some(account) = AccountId::new(account) else { return };
         self.update(ticket, |note| {
             if note.approver.is_empty() || note.account == account.as_bytes() {
-                let (stage, reason) = (pb::Stage::from(stage).into(), reason.name().to_owned());
+                let stage = pb::Stage::from(stage).into();
+                let reason = reason.name().to_owned();
                 note.refusal = Some(pb::TicketRefusal { stage, reason, wall_ms: note.wall_ms });
                 note.account = account.as_bytes().into();
             }

@@ -198,7 +198,8 @@ async fn export_refuses_the_outdated_copy_of_a_migrated_account() {
     let fixture = Fixture::new().await;
     let operator = fixture.cluster.client(&[OPS]);
     let count_copies = async || {
-        let (mut export, mut copies) = (operator.export_accounts(None), 0);
+        let mut export = operator.export_accounts(None);
+        let mut copies = 0;
         while let Some(page) = export.next().await? {
             copies += page.accounts.len();
         }

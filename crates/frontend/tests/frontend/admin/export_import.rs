@@ -45,7 +45,8 @@ fn describe(got: &ItemResult) -> String {
 
 #[tokio::test]
 async fn import_preserves_sessions_tombstones_and_digest() {
-    let (from, to) = (Cluster::start().await, Cluster::start().await);
+    let from = Cluster::start().await;
+    let to = Cluster::start().await;
     // Both clusters have the same entropy. Skip ahead, so that their device keys differ.
     (0..100).for_each(|_| _ = to.device());
     let mut members = Vec::new();
@@ -92,7 +93,8 @@ async fn import_preserves_sessions_tombstones_and_digest() {
 
 #[tokio::test]
 async fn import_skips_existing_account() {
-    let (from, to) = (Cluster::start().await, Cluster::start().await);
+    let from = Cluster::start().await;
+    let to = Cluster::start().await;
     from.register("ann", "east").await;
     from.register("bob", "east").await;
     let existing = to.register("ann", "north").await;
@@ -107,7 +109,8 @@ async fn import_skips_existing_account() {
 
 #[tokio::test]
 async fn import_retry_is_idempotent() {
-    let (from, to) = (Cluster::start().await, Cluster::start().await);
+    let from = Cluster::start().await;
+    let to = Cluster::start().await;
     let ann = from.register("ann", "east").await;
     let moved = accounts(export_pages(&from.client(&["north"]), None).await);
     let shard = to.groups.account_shard("east", &ann.account);
@@ -125,7 +128,8 @@ async fn import_retry_is_idempotent() {
 
 #[tokio::test]
 async fn invalid_import_names_field_and_claims_nothing() {
-    let (from, to) = (Cluster::start().await, Cluster::start().await);
+    let from = Cluster::start().await;
+    let to = Cluster::start().await;
     from.register("ann", "east").await;
     let good = accounts(export_pages(&from.client(&["north"]), None).await).remove(0);
     let state = to.groups.snapshot();

@@ -13,7 +13,8 @@ use kindred_wire::status::metadata;
 use crate::support::{Cluster, FailAt, OPS, RECOVERY_WAIT_MS, refusal_reason};
 
 fn open_request(cluster: &Cluster, region: &str) -> OpenIncidentRequest {
-    let (request_id, message) = (raw(cluster.request().as_bytes()), "Störung: <b>wait</b>".into());
+    let request_id = raw(cluster.request().as_bytes());
+    let message = "Störung: <b>wait</b>".into();
     OpenIncidentRequest { request_id, region: region.into(), message, tickets_per_second: 0 }
 }
 
@@ -35,7 +36,8 @@ async fn signing_out_others_needs_the_id_of_an_incident_in_the_home_region() {
     let elsewhere = open(&cluster, "north").await;
     client.unlink_others(&mut phone, cluster.request()).await.unwrap();
     cluster.link("east", &mut phone).await;
-    let (id, request) = (open(&cluster, "west").await, cluster.request());
+    let id = open(&cluster, "west").await;
+    let request = cluster.request();
     for unconfirmed in [client.clone(), client.clone().with_confirmed_incident(elsewhere)] {
         let error = unconfirmed.unlink_others(&mut phone, request).await.unwrap_err();
         assert_eq!((error.reason(), error.number("incident")), (Some(Reason::IncidentFrozen), Some(id)));
@@ -48,7 +50,8 @@ async fn signing_out_others_needs_the_id_of_an_incident_in_the_home_region() {
 #[tokio::test]
 async fn retry_of_a_committed_call_gets_its_reply() {
     let (cluster, client, mut phone, _) = start().await;
-    let (shard, request) = (cluster.groups.account_shard("west", &phone.account), cluster.request());
+    let shard = cluster.groups.account_shard("west", &phone.account);
+    let request = cluster.request();
     cluster.groups.fail_submits(shard, &[(FailAt::After, ShardError::OutcomeUnknown)]);
     let lost = cluster.no_retry("north").unlink_others(&mut phone, request).await;
     assert_eq!(refusal_reason(lost), Reason::OutcomeUnknown);
@@ -61,7 +64,8 @@ async fn named_unlink_works_and_replacing_the_primary_needs_confirmation() {
     let (cluster, client, phone, laptop) = start().await;
     let id = open(&cluster, "").await;
     client.unlink(&phone, &laptop.session, cluster.request()).await.unwrap();
-    let (new_phone, info) = (cluster.device(), DeviceInfo::default());
+    let new_phone = cluster.device();
+    let info = DeviceInfo::default();
     let by_owner = client.replace_primary(&phone, &new_phone, &info, true, cluster.request()).await;
     assert_eq!(refusal_reason(by_owner.map(drop)), Reason::IncidentFrozen);
     for (client, reason) in [
@@ -77,7 +81,9 @@ async fn named_unlink_works_and_replacing_the_primary_needs_confirmation() {
 #[tokio::test]
 async fn lost_phone_is_recovered_during_an_incident() {
     let (cluster, client, phone, _) = start().await;
-    let (id, new_phone, account) = (open(&cluster, "").await, cluster.device(), &phone.account);
+    let id = open(&cluster, "").await;
+    let new_phone = cluster.device();
+    let account = &phone.account;
     let complete = async |client: &Client| client.complete_recovery(&new_phone, account, cluster.request()).await;
     client.start_recovery(&new_phone, account, &DeviceInfo::default(), false, cluster.request()).await.unwrap();
     assert!(matches!(complete(&client).await, Ok(AccountRecoveryProgress::Waiting(_))));

@@ -96,7 +96,9 @@ fn set_limit(fixture: &Fixture, case: Case) -> pb::SetLimitRequest {
 }
 
 fn replace_primary(fixture: &Fixture, case: Case) -> pb::ReplacePrimaryRequest {
-    let (actor, device, request) = (actor(fixture, case), &fixture.new_device, fixture.cluster.request());
+    let actor = actor(fixture, case);
+    let device = &fixture.new_device;
+    let request = fixture.cluster.request();
     let platform = "p".repeat(if case == Case::Oversized { 65 } else { 8 });
     let info = DeviceInfo { platform, ..Default::default() };
     let hash = request_hash::replace_primary(&actor.account, &device.key(), &info, true);

@@ -32,7 +32,8 @@ fn by_new_key(
     method: &str,
     hash: impl Fn(&AccountId) -> Digest,
 ) -> (Option<DeviceProof>, Bytes) {
-    let (device, account) = (&fixture.new_device, &fixture.phone.account);
+    let device = &fixture.new_device;
+    let account = &fixture.phone.account;
     let method = if case == Case::WrongMethod { METHOD_REGISTER } else { method };
     let request = fixture.cluster.request();
     let mut proof = device.sign_possession(method, request, account, &hash(account));
@@ -65,7 +66,8 @@ fn complete(fixture: &Fixture, case: Case) -> pb::CompleteRecoveryRequest {
 }
 
 fn cancel(fixture: &Fixture, case: Case) -> pb::CancelRecoveryRequest {
-    let (actor, id) = (actor(fixture, case), AccountRecoveryId([7; 16]));
+    let actor = actor(fixture, case);
+    let id = AccountRecoveryId([7; 16]);
     let method = if case == Case::WrongMethod { METHOD_COMPLETE } else { METHOD_CANCEL };
     let proof = actor.sign(method, fixture.cluster.request(), &cancel_hash(&actor.account, &id));
     let recovery = match case {

@@ -81,10 +81,12 @@ impl Fixture {
         client.open(&opener, &Requester::default(), cluster.request()).await.unwrap();
         // These calls fail, but leave the devices with nonces for hand-built requests.
         client.unlink(&unlinked, &phone.session, cluster.request()).await.unwrap_err();
-        let (new_device, east_device) = (cluster.device(), cluster.device());
+        let new_device = cluster.device();
+        let east_device = cluster.device();
         client.rotate_key(&unlinked, &new_device, cluster.request()).await.map(drop).unwrap_err();
         let no_retry = cluster.no_retry("north");
-        let (cleo, info) = (AccountId::new(b"cleo").unwrap(), DeviceInfo::default());
+        let cleo = AccountId::new(b"cleo").unwrap();
+        let info = DeviceInfo::default();
         for (device, home) in [(&new_device, "west"), (&east_device, "east")] {
             // The directory shard fails, so nothing is claimed.
             let unavailable = (FailAt::Before, ShardError::Unavailable { retry_after_ms: 9 });
@@ -92,7 +94,8 @@ impl Fixture {
             no_retry.register(device, &cleo, &info, home, cluster.request()).await.map(drop).unwrap_err();
         }
         let stranger = cluster.device();
-        let (name, progress) = (super::events::ENDPOINT.into(), WebhookProgress { version: 1, ..Default::default() });
+        let name = super::events::ENDPOINT.into();
+        let progress = WebhookProgress { version: 1, ..Default::default() };
         cluster.groups.propose_as_leader(ShardId(1), Command::SaveWebhook { name, progress }).reply.unwrap();
         let shards = Arc::new(MemoryShards::at(cluster.groups.clone(), RegionIndex(0)));
         let served =
@@ -183,7 +186,8 @@ impl Fixture {
 
     /// The name of the region's active ticket key.
     pub fn key_name(&self, region: &str) -> String {
-        let (keys, index) = (self.cluster.groups.region_keys(), self.cluster.groups.region(region));
+        let keys = self.cluster.groups.region_keys();
+        let index = self.cluster.groups.region(region);
         let key = keys.active(Purpose::Ticket, index).unwrap();
         kindred_wire::token::signing::key_name(key.purpose, region, &key.id)
     }

@@ -24,7 +24,9 @@ pub fn request(fixture: &Fixture, name: &str, case: Case) -> Vec<u8> {
     } else {
         signer
     };
-    let (account, target, is_oversized) = (&signer.account, &fixture.companion.session, case == Case::Oversized);
+    let account = &signer.account;
+    let target = &fixture.companion.session;
+    let is_oversized = case == Case::Oversized;
     let sign = |hash: Digest| {
         let method = format!("kindred.handoff.v1.Handoff/{name}");
         let method = if case == Case::WrongMethod { METHOD_UNLINK } else { &method };
@@ -39,8 +41,10 @@ pub fn request(fixture: &Fixture, name: &str, case: Case) -> Vec<u8> {
         }
         proof
     };
-    let (companion, home_region) = (raw(&target.as_bytes()[usize::from(case == Case::WrongLength)..]), hint(case));
-    let (attempt, chunks) = (1, if is_oversized { CHUNKS + 1 } else { 1 });
+    let companion = raw(&target.as_bytes()[usize::from(case == Case::WrongLength)..]);
+    let home_region = hint(case);
+    let attempt = 1;
+    let chunks = if is_oversized { CHUNKS + 1 } else { 1 };
     let own_session = request_hash::of_session(account, &signer.session);
     match name {
         "BeginHandoff" => {

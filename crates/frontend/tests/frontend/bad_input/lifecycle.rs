@@ -38,7 +38,8 @@ fn sign_out(fixture: &Fixture, case: Case) -> pb::SignOutPrimaryRequest {
 }
 
 fn approve(fixture: &Fixture, case: Case) -> pb::ApproveRecoveryRequest {
-    let (actor, id) = (actor(fixture, case), AccountRecoveryId([7; 16]));
+    let actor = actor(fixture, case);
+    let id = AccountRecoveryId([7; 16]);
     // An objection has the same arguments.
     let method = if case == Case::WrongMethod { METHOD_CANCEL } else { METHOD_APPROVE };
     let proof = actor.sign(method, fixture.cluster.request(), &cancel_hash(&actor.account, &id));

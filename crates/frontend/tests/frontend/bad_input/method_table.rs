@@ -41,7 +41,8 @@ impl Recorder for Queues {
 #[tokio::test]
 async fn calls_enter_the_queue_of_their_priority() {
     for method in public_methods() {
-        let (fixture, queues) = (Fixture::new().await, Queues::default());
+        let fixture = Fixture::new().await;
+        let queues = Queues::default();
         let request = fixture.valid_request(&method);
         let _recording = metrics::set_default_local_recorder(&queues);
         let answer = fixture.send_as(roles(&method)[0], &method, request).await;
@@ -81,8 +82,10 @@ async fn operator_calls_are_logged_if_their_row_says_so() {
         assert_eq!(lines, usize::from(row_of(&format!("/{method}")).is_logged), "{method}: {answer:?}: {log}");
     }
 
-    let (sign_out, replay) = ("kindred.account.v1.Lifecycle/SignOutPrimary", "kindred.events.v1.Events/ReplayWebhook");
-    let (account, request_id) = ("bob".into(), vec![1; 16].into());
+    let sign_out = "kindred.account.v1.Lifecycle/SignOutPrimary";
+    let replay = "kindred.events.v1.Events/ReplayWebhook";
+    let account = "bob".into();
+    let request_id = vec![1; 16].into();
     let by_operator = SignOutPrimaryRequest { account, request_id, end_companions: true, ..Default::default() };
     for (role, method, request, words) in [
         (Role::Gateway, sign_out, fixture.valid_request(sign_out), &[][..]),

@@ -83,7 +83,8 @@ fn open(fixture: &Fixture, case: Case) -> pb::OpenTicketRequest {
 }
 
 fn watch(fixture: &Fixture, case: Case) -> pb::WatchTicketRequest {
-    let (ticket, request) = (fixture.ticket(), fixture.cluster.request());
+    let ticket = fixture.ticket();
+    let request = fixture.cluster.request();
     let device = device(fixture, case);
     let mut proof = match case {
         Case::WrongMethod => device.sign_cancel(request, &ticket),
@@ -168,7 +169,8 @@ fn deny(fixture: &Fixture, case: Case) -> pb::DenyTicketRequest {
 }
 
 fn cancel(fixture: &Fixture, case: Case) -> pb::CancelTicketRequest {
-    let (device, request) = (device(fixture, case), fixture.cluster.request());
+    let device = device(fixture, case);
+    let request = fixture.cluster.request();
     let mut proof = match case {
         Case::WrongMethod => device.sign_watch(request, &fixture.ticket()),
         _ => device.sign_cancel(request, &fixture.ticket()),

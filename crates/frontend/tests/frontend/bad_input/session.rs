@@ -130,7 +130,8 @@ fn unlink_others(fixture: &Fixture, case: Case) -> pb::UnlinkOthersRequest {
 }
 
 fn pin(fixture: &Fixture, case: Case) -> pb::PinRequest {
-    let (actor, target) = (actor(fixture, case), fixture.companion.session);
+    let actor = actor(fixture, case);
+    let target = fixture.companion.session;
     let method = if case == Case::WrongMethod { request_hash::METHOD_UNLINK } else { request_hash::METHOD_PIN };
     let mut proof = actor.sign(method, fixture.cluster.request(), &request_hash::pin(&actor.account, &target, true));
     if case == Case::Oversized {
@@ -157,7 +158,9 @@ fn renew(fixture: &Fixture, case: Case) -> pb::RenewTokenRequest {
 }
 
 fn rotate(fixture: &Fixture, case: Case) -> pb::RotateDeviceKeyRequest {
-    let (actor, device, request) = (actor(fixture, case), &fixture.new_device, fixture.cluster.request());
+    let actor = actor(fixture, case);
+    let device = &fixture.new_device;
+    let request = fixture.cluster.request();
     let hash = request_hash::rotate(&actor.account, &actor.session, &device.key());
     let method = if case == Case::WrongMethod { request_hash::METHOD_PIN } else { request_hash::METHOD_ROTATE };
     let mut proof = actor.sign(method, request, &hash);

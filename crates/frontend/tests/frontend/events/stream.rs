@@ -38,7 +38,8 @@ impl Consumer {
 
     /// Reads until the shards have had time to deliver all that they have.
     async fn read(&mut self) -> Vec<Event> {
-        let (until, mut events) = (Instant::now() + SETTLE, Vec::new());
+        let until = Instant::now() + SETTLE;
+        let mut events = Vec::new();
         while Instant::now() < until {
             let reply = self.watch.next().await.unwrap();
             events.extend(reply.events);
@@ -64,10 +65,13 @@ fn summary(of: &LinkedDevice, role: Role, device: &DeviceInfo) -> pb::EventSessi
 async fn every_kind_of_event_arrives_with_its_fields() {
     let (cluster, mut phone) = Cluster::with_account("west").await;
     let (laptop, _) = cluster.link("north", &mut phone).await;
-    let (client, ops, account) = (cluster.client(&["north"]), cluster.client(&[OPS]), &phone.account);
+    let client = cluster.client(&["north"]);
+    let ops = cluster.client(&[OPS]);
+    let account = &phone.account;
     let operator = || Operator { client: &ops, account, request: cluster.request() };
     let ios = DeviceInfo { platform: "ios".into(), app_version: "2".into(), display_name: vec![0xFF] };
-    let (requester, new_phone) = (Requester { device: ios.clone(), location: "Lyon".into() }, cluster.device());
+    let requester = Requester { device: ios.clone(), location: "Lyon".into() };
+    let new_phone = cluster.device();
     client.open_code(&cluster.device(), &requester, account, cluster.request()).await.unwrap();
     let manifest = Manifest { chunks: 1, ..Manifest::default() };
     client.begin_handoff(&phone, &laptop.session, &manifest, Default::default(), cluster.request()).await.unwrap();
@@ -80,7 +84,8 @@ async fn every_kind_of_event_arrives_with_its_fields() {
     operator().delete_account().await.unwrap();
 
     let android = DeviceInfo { platform: "android".into(), ..Default::default() };
-    let (old, new) = (summary(&phone, Role::Primary, &android), summary(&successor, Role::Primary, &ios));
+    let old = summary(&phone, Role::Primary, &android);
+    let new = summary(&successor, Role::Primary, &ios);
     let companion = summary(&laptop, Role::Companion, &DeviceInfo::default());
     let by = |session: &pb::EventSession| pb::EventActor { actor: Some(Actor::Session(session.id.clone())) };
     let root = pb::EventActor { actor: Some(Actor::Operator("root".into())) };
@@ -91,7 +96,8 @@ async fn every_kind_of_event_arrives_with_its_fields() {
             actor: Some(actor),
         })
     };
-    let (device, wait_ms) = (|| Some(convert::device(&ios)), pending.ready_in_ms);
+    let device = || Some(convert::device(&ios));
+    let wait_ms = pending.ready_in_ms;
     let started = pb::RecoveryStarted { recovery: pending.id.clone(), device: device(), end_companions: true, wait_ms };
     let stalled = pb::HandoffStalled { companion: companion.id.clone(), owner: Party::Source.into() };
     let expected = [
@@ -137,10 +143,12 @@ async fn stream_begins_at_the_present_a_time_or_a_cursor() {
 #[tokio::test(start_paused = true)]
 async fn shard_that_is_down_delays_no_other_and_a_migration_loses_nothing() {
     let (cluster, mut ann) = Cluster::with_account("west").await;
-    let (client, account) = (&cluster.client(&[OPS]), &ann.account.clone());
+    let client = &cluster.client(&[OPS]);
+    let account = &ann.account.clone();
     Operator { client, account, request: cluster.request() }.move_to("east").await.unwrap();
     cluster.link("north", &mut ann).await;
-    let (west, mut consumer) = (cluster.groups.account_shard("west", account), Consumer::new(&cluster, Some(0), ""));
+    let west = cluster.groups.account_shard("west", account);
+    let mut consumer = Consumer::new(&cluster, Some(0), "");
     cluster.groups.fail_queries(west, Some(ShardError::Unavailable { retry_after_ms: 1 }));
     assert_eq!(labels(&consumer.read().await), "ann2");
     let mut cursor = consumer.cursor.clone();
@@ -152,7 +160,8 @@ async fn shard_that_is_down_delays_no_other_and_a_migration_loses_nothing() {
 #[tokio::test(start_paused = true)]
 async fn replica_that_lags_causes_neither_a_repeat_nor_a_gap() {
     let (cluster, mut ann) = Cluster::with_account("west").await;
-    let (before, mut cursor) = (cluster.groups.snapshot(), String::new());
+    let before = cluster.groups.snapshot();
+    let mut cursor = String::new();
     cluster.link("north", &mut ann).await;
     assert_eq!(Consumer::visit(&cluster, &mut cursor).await, "ann1 ann2");
     cluster.groups.rewind_local_reads(before);
@@ -164,7 +173,8 @@ async fn replica_that_lags_causes_neither_a_repeat_nor_a_gap() {
 
 #[tokio::test(start_paused = true)]
 async fn consumer_that_falls_behind_the_retention_gets_one_gap() {
-    let (cluster, mut cursor) = (Cluster::start().await, String::new());
+    let cluster = Cluster::start().await;
+    let mut cursor = String::new();
     cluster.groups.set_event_retention_ms(1_000);
     let mut ann = cluster.register("ann", "west").await;
     assert_eq!(Consumer::visit(&cluster, &mut cursor).await, "ann1");
@@ -182,14 +192,16 @@ async fn consumer_that_falls_behind_the_retention_gets_one_gap() {
 #[tokio::test(start_paused = true)]
 async fn disaster_recovery_that_undoes_a_delivered_event_is_one_gap() {
     let (cluster, mut ann) = Cluster::with_account("west").await;
-    let (snapshot, mut cursor) = (cluster.groups.snapshot(), String::new());
+    let snapshot = cluster.groups.snapshot();
+    let mut cursor = String::new();
     cluster.link("north", &mut ann).await;
     assert_eq!(Consumer::visit(&cluster, &mut cursor).await, "ann1 ann2");
     cluster.groups.recover(snapshot);
     let mut later = cursor.clone();
     assert_eq!(Consumer::visit(&cluster, &mut cursor).await, "RolledBack");
 
-    let (client, account) = (&cluster.client(&[OPS]), &ann.account);
+    let client = &cluster.client(&[OPS]);
+    let account = &ann.account;
     Operator { client, account, request: cluster.request() }.sign_out_primary(false).await.unwrap();
     let next = format!("ann{}", kindred_core::limits::INCARNATION_NUMBERS + 1);
     assert_eq!(Consumer::visit(&cluster, &mut cursor).await, next);
@@ -198,8 +210,10 @@ async fn disaster_recovery_that_undoes_a_delivered_event_is_one_gap() {
 
 #[tokio::test(start_paused = true)]
 async fn refusals_name_the_next_step() {
-    let (cluster, mut cursor) = (Cluster::start().await, String::new());
-    let (ops, invalid) = (cluster.client(&[OPS]), Reason::InvalidRequest);
+    let cluster = Cluster::start().await;
+    let mut cursor = String::new();
+    let ops = cluster.client(&[OPS]);
+    let invalid = Reason::InvalidRequest;
     let first = async |since_wall_ms, cursor: &str| Consumer::new(&cluster, since_wall_ms, cursor).watch.next().await;
     Consumer::visit(&cluster, &mut cursor).await;
     first(None, &format!("{cursor}\r\n")).await.unwrap();

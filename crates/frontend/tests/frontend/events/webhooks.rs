@@ -126,7 +126,8 @@ async fn only_the_leader_sends_and_the_next_one_resumes_at_the_first_undelivered
 
 #[tokio::test(start_paused = true)]
 async fn restarted_sender_repeats_a_delivery_in_flight_and_sends_what_happened_meanwhile() {
-    let (f, endpoint) = (Fixture::new().await, Endpoint::new("push", Script::Hang));
+    let f = Fixture::new().await;
+    let endpoint = Endpoint::new("push", Script::Hang);
     let task = f.start("a", &endpoint);
     f.account("ann").await;
     f.pass(3).await;
@@ -161,8 +162,10 @@ async fn failure_holds_back_only_one_account_at_one_endpoint_and_is_reported() {
 
 #[tokio::test(start_paused = true)]
 async fn replay_sends_the_same_events_again_or_skips_refused_ones() {
-    let (f, endpoint) = (Fixture::new().await, Endpoint::new("push", Script::Accept));
-    let (ops, other) = (f.cluster.client(&[OPS]), Endpoint::new("audit", Script::Accept));
+    let f = Fixture::new().await;
+    let endpoint = Endpoint::new("push", Script::Accept);
+    let ops = f.cluster.client(&[OPS]);
+    let other = Endpoint::new("audit", Script::Accept);
     let _tasks = [f.start("a", &endpoint), f.start("a", &other)];
     f.account("ann").await;
     f.pass(3).await;
@@ -189,7 +192,8 @@ async fn replay_sends_the_same_events_again_or_skips_refused_ones() {
 
 #[tokio::test(start_paused = true)]
 async fn endpoint_without_a_sender_is_told_of_the_events_that_expired() {
-    let (f, endpoint) = (Fixture::new().await, Endpoint::new("push", Script::Accept));
+    let f = Fixture::new().await;
+    let endpoint = Endpoint::new("push", Script::Accept);
     f.cluster.groups.set_event_retention_ms(5_000);
     f.start("a", &endpoint);
     f.pass(2).await;
@@ -206,7 +210,8 @@ async fn endpoint_without_a_sender_is_told_of_the_events_that_expired() {
 
 #[tokio::test(start_paused = true)]
 async fn sender_leaves_the_shards_alone_until_the_upgrade_is_finalized() {
-    let (f, endpoint) = (Fixture::new().await, Endpoint::new("push", Script::Accept));
+    let f = Fixture::new().await;
+    let endpoint = Endpoint::new("push", Script::Accept);
     f.cluster.groups.set_cluster_version(ClusterVersion(2));
     f.start("a", &endpoint);
     let mut ann = f.account("ann").await;

@@ -51,8 +51,8 @@ fn table_matches_declared_methods() {
         METHODS.iter().map(Method::name).filter(|name| !THIRD_PARTY.iter().any(|prefix| name.starts_with(prefix)));
     let listed: BTreeSet<_> = ours.map(str::to_owned).collect();
     let declared = declared();
-    let (missing, unknown): (Vec<_>, Vec<_>) =
-        (declared.difference(&listed).collect(), listed.difference(&declared).collect());
+    let missing: Vec<_> = declared.difference(&listed).collect();
+    let unknown: Vec<_> = listed.difference(&declared).collect();
     assert!(missing.is_empty() && unknown.is_empty(), "missing {missing:?}, unknown {unknown:?}");
 }
 

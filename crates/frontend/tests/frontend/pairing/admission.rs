@@ -66,7 +66,8 @@ fn fail_next_submit(cluster: &Cluster, device: &Device, at: FailAt, error: Shard
 #[tokio::test(start_paused = true)]
 async fn one_key_opens_sixty_tickets_by_default_and_a_refusal_changes_nothing() {
     let cluster = Cluster::start().await;
-    let (client, device) = (cluster.no_retry("north"), cluster.device());
+    let client = cluster.no_retry("north");
+    let device = cluster.device();
     let opened = join_all((0..100).map(|_| open(&cluster, &client, &device))).await;
     assert_eq!(opened.iter().filter(|opened| opened.is_ok()).count(), 60);
     let records = || cluster.groups.snapshot().iter().map(|(_, memory)| memory.records.len()).sum::<usize>();
@@ -81,7 +82,8 @@ async fn one_key_opens_sixty_tickets_by_default_and_a_refusal_changes_nothing() 
 #[tokio::test(start_paused = true)]
 async fn nothing_is_limited_when_admission_is_off() {
     let cluster = Cluster::start_with(Config { enabled: false, device_per_minute: 1, ..Config::default() }).await;
-    let (client, device) = (cluster.no_retry("north"), cluster.device());
+    let client = cluster.no_retry("north");
+    let device = cluster.device();
     for _ in 0..3 {
         open(&cluster, &client, &device).await.unwrap();
     }
@@ -90,12 +92,14 @@ async fn nothing_is_limited_when_admission_is_off() {
 #[tokio::test(start_paused = true)]
 async fn server_failures_retries_and_forged_proofs_cost_a_device_no_attempt() {
     let cluster = Cluster::start_with(Config { device_per_minute: 2, ..Config::default() }).await;
-    let (client, device) = (cluster.no_retry("north"), cluster.device());
+    let client = cluster.no_retry("north");
+    let device = cluster.device();
     open(&cluster, &client, &device).await.unwrap();
     for _ in 0..3 {
         assert_eq!(refusal_reason(send(&cluster, &device, &cluster.device(), "192.0.2.1").await), Reason::ProofInvalid);
     }
-    let (requester, request) = (Requester::default(), cluster.request());
+    let requester = Requester::default();
+    let request = cluster.request();
     for (at, error) in [
         (FailAt::Before, ShardError::Unavailable { retry_after_ms: 1 }),
         (FailAt::Before, ShardError::DiskFull),
@@ -136,7 +140,8 @@ async fn addresses_are_limited_by_prefix() {
 #[tokio::test(start_paused = true)]
 async fn open_tickets_are_bounded_until_they_link_or_expire() {
     let cluster = Cluster::start_with(Config { open_tickets_max: 2, ..Config::default() }).await;
-    let (client, mut phone) = (cluster.no_retry("north"), cluster.register("ann", "north").await);
+    let client = cluster.no_retry("north");
+    let mut phone = cluster.register("ann", "north").await;
     let (_, approval) = cluster.open_and_scan("north", &mut phone).await;
     open(&cluster, &client, &cluster.device()).await.unwrap();
     assert_eq!(refusal(open(&cluster, &client, &cluster.device()).await), "OVERLOADED tickets");
@@ -150,7 +155,8 @@ async fn open_tickets_are_bounded_until_they_link_or_expire() {
 #[tokio::test(start_paused = true)]
 async fn only_the_owner_spends_the_account_budget_and_it_affects_only_scans() {
     let cluster = Cluster::start_with(Config { account_per_minute: 2, ..Config::default() }).await;
-    let (client, mut phone) = (cluster.no_retry("north"), cluster.register("ann", "north").await);
+    let client = cluster.no_retry("north");
+    let mut phone = cluster.register("ann", "north").await;
     let (laptop, _) = cluster.link("north", &mut phone).await;
     let reference = open(&cluster, &client, &cluster.device()).await.unwrap().reference;
     let mut stranger = LinkedDevice { device: cluster.device(), ..phone.clone() };
@@ -180,11 +186,13 @@ async fn only_the_owner_spends_the_account_budget_and_it_affects_only_scans() {
 #[tokio::test(start_paused = true)]
 async fn overload_sheds_listings_and_new_pairings_but_serves_an_issued_ticket() {
     let cluster = Cluster::start().await;
-    let (client, mut phone) = (cluster.no_retry("north"), cluster.register("ann", "north").await);
+    let client = cluster.no_retry("north");
+    let mut phone = cluster.register("ann", "north").await;
     let (device, approval) = cluster.open_and_scan("north", &mut phone).await;
     cluster.groups.set_submit_time(Duration::from_millis(20));
     let storm = join_all((0..300).map(|_| async {
-        let (started, mut refusals) = (Instant::now(), Vec::new());
+        let started = Instant::now();
+        let mut refusals = Vec::new();
         while started.elapsed() < Duration::from_secs(6) {
             let opened = open(&cluster, &client, &cluster.device()).await;
             refusals.extend(opened.is_err().then(|| refusal(opened)));
@@ -213,7 +221,8 @@ async fn overload_sheds_listings_and_new_pairings_but_serves_an_issued_ticket() 
 #[tokio::test(start_paused = true)]
 async fn incident_throttles_its_region_fairly_and_a_nonce_round_trip_counts_once() {
     let cluster = Cluster::start().await;
-    let (request_id, message) = (raw(cluster.request().as_bytes()), "Linking is slow".into());
+    let request_id = raw(cluster.request().as_bytes());
+    let message = "Linking is slow".into();
     let incident = OpenIncidentRequest { request_id, region: "north".into(), message, tickets_per_second: 4 };
     cluster.client(&[OPS]).open_incident(incident).await.unwrap();
     let client = cluster.no_retry("north");
@@ -241,7 +250,8 @@ async fn incident_throttles_its_region_fairly_and_a_nonce_round_trip_counts_once
 #[tokio::test(start_paused = true)]
 async fn cancelling_an_ended_ticket_stores_nothing() {
     let cluster = Cluster::start().await;
-    let (client, device) = (cluster.client(&["north"]), cluster.device());
+    let client = cluster.client(&["north"]);
+    let device = cluster.device();
     let ticket = TicketId::from_slice(&open(&cluster, &client, &device).await.unwrap().ticket).unwrap();
     let request = cluster.request();
     let first = client.cancel(&device, &ticket, request).await.unwrap();

@@ -151,7 +151,8 @@ async fn concurrent_callers_share_one_stream() {
     // An envelope that fills a whole message.
     phones[7].1.envelope = vec![7; kindred_core::limits::ENVELOPE_BYTES_MAX];
     let receipts: Vec<Receipt> = join_all(phones.iter().map(|(phone, approval)| {
-        let (client, request) = (&client, cluster.request());
+        let client = &client;
+        let request = cluster.request();
         async move { client.approve(phone, approval, request).await.unwrap() }
     }))
     .await;

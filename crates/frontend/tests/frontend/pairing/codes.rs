@@ -125,7 +125,8 @@ async fn five_wrong_codes_lock_ticket() {
     let mut watch = client.watch_ticket(&companion.ticket, Access::WatchSecret(companion.opened.watch_secret.clone()));
     watch.next().await.unwrap();
     // Retries of one attempt through other nodes count as one attempt.
-    let (request, wrong) = (cluster.request(), companion.wrong(0));
+    let request = cluster.request();
+    let wrong = companion.wrong(0);
     for region in REGIONS {
         let again = cluster.client(&[region]).scan_code(&mut phone, &wrong, request).await;
         assert_eq!(reason_and_tries(again), mismatch(4));
@@ -231,7 +232,8 @@ async fn open_queries_no_account_or_directory_shard() {
 #[tokio::test]
 async fn open_retry_returns_same_code() {
     let (cluster, phone) = Cluster::with_account("east").await;
-    let (device, request) = (cluster.device(), cluster.request());
+    let device = cluster.device();
+    let request = cluster.request();
     let client = cluster.client(&["north"]);
     let first = client.open_code(&device, &requester(), &phone.account, request).await.unwrap();
     let again = client.open_code(&device, &requester(), &phone.account, request).await.unwrap();
@@ -294,8 +296,10 @@ async fn account_watch_reports_link_request_and_its_end() {
 #[tokio::test]
 async fn second_scan_is_refused_and_marks_ticket_contested() {
     let cluster = Cluster::start().await;
-    let (mut ann, mut bob) = (cluster.register("ann", "east").await, cluster.register("bob", "west").await);
-    let (client, device) = (cluster.client(&["north"]), cluster.device());
+    let mut ann = cluster.register("ann", "east").await;
+    let mut bob = cluster.register("bob", "west").await;
+    let client = cluster.client(&["north"]);
+    let device = cluster.device();
     let opened = client.open(&device, &requester(), cluster.request()).await.unwrap();
     let ticket = TicketId::from_slice(&opened.ticket).unwrap();
     let mut watch = client.watch_ticket(&ticket, Access::WatchSecret(opened.watch_secret));
@@ -363,7 +367,8 @@ async fn code_pairing_futures_are_send() {
     let companion = open(&cluster, "north", &phone.account.clone()).await;
     let client: Client = cluster.client(&["north"]);
     spawnable(client.scan_code(&mut phone, &companion.code(), cluster.request())).await.unwrap();
-    let (approval, number) = (companion.approve(), companion.number());
+    let approval = companion.approve();
+    let number = companion.number();
     spawnable(client.approve_with_number(&phone, &approval, number, cluster.request())).await.unwrap();
 }
 

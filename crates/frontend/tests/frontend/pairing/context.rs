@@ -87,7 +87,8 @@ async fn networks_are_compared_within_one_ip_version() {
 #[tokio::test]
 async fn a_retry_from_the_owners_network_does_not_change_the_context() {
     let mut fixture = Fixture::new().await;
-    let (request, home) = (fixture.cluster.request(), ["192.0.2.1", "Liège", "https://other.example"]);
+    let request = fixture.cluster.request();
+    let home = ["192.0.2.1", "Liège", "https://other.example"];
     let opened = fixture.open(request, ["198.51.100.1", "Zürich", ORIGIN]).await.unwrap();
     assert_eq!(fixture.open(request, home).await.unwrap().ticket, opened.ticket);
     let expected = pb::RequestContext {
@@ -101,7 +102,8 @@ async fn a_retry_from_the_owners_network_does_not_change_the_context() {
 
 #[tokio::test]
 async fn there_is_no_context_without_a_gateway_or_before_cluster_version_3() {
-    let (mut fixture, home) = (Fixture::new().await, ["192.0.2.1", "Liège", ORIGIN]);
+    let mut fixture = Fixture::new().await;
+    let home = ["192.0.2.1", "Liège", ORIGIN];
     let opened = fixture.open(fixture.cluster.request(), [""; 3]).await.unwrap();
     assert_eq!(fixture.scan(&opened, home).await, None);
     fixture.cluster.groups.set_cluster_version(ClusterVersion(2));
@@ -111,7 +113,8 @@ async fn there_is_no_context_without_a_gateway_or_before_cluster_version_3() {
 
 #[tokio::test]
 async fn an_overlong_place_or_origin_is_refused() {
-    let (fixture, long) = (Fixture::new().await, "a".repeat(256));
+    let fixture = Fixture::new().await;
+    let long = "a".repeat(256);
     for (from, field) in [(["", &long[..65], ""], PLACE_METADATA), (["", "", &long], ORIGIN_METADATA)] {
         let refused = metadata(&fixture.open(fixture.cluster.request(), from).await.unwrap_err());
         assert_eq!(refused["field"], field);

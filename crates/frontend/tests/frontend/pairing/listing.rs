@@ -27,7 +27,8 @@ struct Fixture {
 impl Fixture {
     async fn new() -> Self {
         let (cluster, mut phone) = Cluster::with_account("west").await;
-        let (client, device) = (cluster.client(&["north"]), cluster.device());
+        let client = cluster.client(&["north"]);
+        let device = cluster.device();
         let opened = client.open(&device, &Requester::default(), cluster.request()).await.unwrap();
         client.scan_payload(&mut phone, &opened.qr_payload, cluster.request()).await.unwrap();
         let ticket = TicketId::from_slice(&opened.ticket).unwrap();
@@ -78,12 +79,14 @@ async fn the_listing_is_that_of_list_sessions_and_needs_a_proof_and_the_gateways
 #[tokio::test(start_paused = true)]
 async fn a_rotated_key_and_an_ended_session_get_no_listing() {
     let fixture = Fixture::new().await;
-    let (cluster, client) = (&fixture.cluster, fixture.cluster.client(&["west"]));
+    let cluster = &fixture.cluster;
+    let client = fixture.cluster.client(&["west"]);
     client.rotate_key(&fixture.laptop, &cluster.device(), cluster.request()).await.unwrap();
     assert_eq!(fixture.parts(fixture.proof(), true).await, (true, false));
 
     let fixture = Fixture::new().await;
-    let (cluster, client) = (&fixture.cluster, fixture.cluster.client(&["west"]));
+    let cluster = &fixture.cluster;
+    let client = fixture.cluster.client(&["west"]);
     client.unlink(&fixture.phone, &fixture.laptop.session, cluster.request()).await.unwrap();
     assert_eq!(fixture.parts(fixture.proof(), true).await, (false, false));
 }

@@ -99,7 +99,9 @@ async fn calls_about_an_account_are_signed_once_even_after_a_long_pause() {
 #[tokio::test(start_paused = true)]
 async fn the_nonce_in_a_qr_code_lasts_as_long_as_the_ticket_and_a_wrong_one_is_replaced() {
     let (cluster, mut phone) = Cluster::with_account("west").await;
-    let (client, device, request) = (cluster.client(&["north"]), cluster.device(), cluster.request());
+    let client = cluster.client(&["north"]);
+    let device = cluster.device();
+    let request = cluster.request();
     let first = client.open(&device, &Requester::default(), request).await.unwrap().qr_payload;
     cluster.advance(QR_TICKET_TTL_MS - 1_000);
     let last = client.open(&device, &Requester::default(), request).await.unwrap().qr_payload;
@@ -120,10 +122,12 @@ async fn a_fetched_nonce_opens_a_ticket_for_no_longer_than_any_other() {
     use kindred_core::crypto::{device_key::SecretKey, request_hash};
     let cluster = Cluster::start().await;
     let secret = SecretKey::new(kindred_client::KeyType::Ed25519, &[3; 32]);
-    let (key, requester) = (secret.public_key(), Requester::default());
+    let key = secret.public_key();
+    let requester = Requester::default();
     let nonce = get_nonce(&cluster, Subject::DeviceKey(raw(key.as_bytes())), "").await;
     let open = async || {
-        let (request, signature) = (cluster.request(), kindred_core::id::Signature([0; 64]));
+        let request = cluster.request();
+        let signature = kindred_core::id::Signature([0; 64]);
         let mut proof =
             DeviceProof { account: None, session: None, request, auth_epoch: 0, nonce: nonce.clone(), signature };
         let hash = request_hash::open(&key, &requester);
@@ -161,7 +165,8 @@ async fn a_nonce_needs_no_leader_call_and_reveals_nothing_about_an_account() {
 #[tokio::test(start_paused = true)]
 async fn a_signed_watch_needs_no_leader_while_its_nonce_is_recent() {
     let cluster = Cluster::start().await;
-    let (client, device) = (cluster.client(&["north"]), cluster.device());
+    let client = cluster.client(&["north"]);
+    let device = cluster.device();
     let opened = client.open(&device, &Requester::default(), cluster.request()).await.unwrap();
     let ticket = Qr::parse(&opened.qr_payload).unwrap().ticket().unwrap();
     let proof = device.sign_watch(cluster.request(), &ticket);

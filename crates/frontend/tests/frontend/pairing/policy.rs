@@ -43,7 +43,8 @@ fn roll_out(cluster: &Cluster, policy: LinkingPolicy) {
 }
 
 fn roll_back(cluster: &Cluster) {
-    let (request, action) = (cluster.request(), RolloutAction::RollBack);
+    let request = cluster.request();
+    let action = RolloutAction::RollBack;
     cluster.groups.change_linking(LinkingStep::Change { request, rollout: 1, action, note: String::new() });
 }
 
@@ -122,7 +123,8 @@ async fn number_match_is_needed_unless_gateways_report_the_same_location() {
         let shown = Event::Scanned(pb::Scanned { number_match: needs_number });
         assert_eq!(companion.state(&cluster).await.unwrap(), shown);
 
-        let (client, approval) = (cluster.client(&["west"]), companion.approval());
+        let client = cluster.client(&["west"]);
+        let approval = companion.approval();
         if needs_number {
             let refused = client.approve(&phone, &approval, cluster.request()).await.unwrap_err();
             assert_eq!((refused.reason(), refused.number("policy_version")), (Some(Reason::StepUpRequired), Some(1)));
@@ -155,7 +157,9 @@ async fn ticket_keeps_its_policy_after_a_rollback_and_every_receipt_names_it() {
 #[tokio::test]
 async fn policy_refuses_new_tickets_but_not_the_retry_of_an_open_one() {
     let (cluster, phone) = Cluster::with_account("east").await;
-    let (client, device, request) = (cluster.client(&["north"]), candidate(&cluster), cluster.request());
+    let client = cluster.client(&["north"]);
+    let device = candidate(&cluster);
+    let request = cluster.request();
     let opened = client.open(&device, &requester(), request).await.unwrap();
     let min_app_versions = [("web".to_owned(), "2.0".to_owned())].into();
     roll_out(&cluster, LinkingPolicy { min_app_versions, allows_code: false, ..LinkingPolicy::default() });
@@ -179,7 +183,9 @@ async fn policy_limit_is_reported_to_both_devices_with_its_scope_and_the_inciden
     let companion = Companion::open(&cluster, None).await;
     assert_eq!(companion.scan(&cluster, &mut phone, None).await.companion_limit, 1);
     // The incident is in the ticket's region, and both devices call nodes in others.
-    let (request, region, message) = (cluster.request(), Some(cluster.groups.region("north")), "Linking is slow");
+    let request = cluster.request();
+    let region = Some(cluster.groups.region("north"));
+    let message = "Linking is slow";
     let incident = LinkingStep::OpenIncident { request, region, message: message.into(), tickets_per_second: 100 };
     cluster.groups.change_linking(incident);
 

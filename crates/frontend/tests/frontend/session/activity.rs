@@ -14,7 +14,8 @@ use crate::support::{Cluster, OPS};
 #[tokio::test(start_paused = true)]
 async fn only_session_idle_after_warning_expires() {
     let cluster = Cluster::start().await;
-    let (client, operator) = (cluster.client(&["east"]), cluster.client(&[OPS]));
+    let client = cluster.client(&["east"]);
+    let operator = cluster.client(&[OPS]);
     let mut phone = cluster.register("ann", "west").await;
     let mut companions = Vec::new();
     for _ in 0..3 {

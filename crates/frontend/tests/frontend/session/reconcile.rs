@@ -32,7 +32,8 @@ async fn view_catches_up_from_any_version() {
         cluster.link(region, &mut phone).await;
         views.push(current_view(&cluster, &phone).await);
     }
-    let (now, state) = (views.last().unwrap().clone(), cluster.groups.snapshot());
+    let now = views.last().unwrap().clone();
+    let state = cluster.groups.snapshot();
     for view in views {
         for claimed in [view.by_digest(), view.by_list()] {
             let reply = client.reconcile(&phone.account, &claimed, "").await.unwrap();
@@ -55,7 +56,8 @@ async fn diverged_view_gets_differences() {
     let (two, _) = cluster.link("north", &mut phone).await;
     let client = cluster.client(&["north"]);
     client.unlink(&phone, &one.session, cluster.request()).await.unwrap();
-    let (now, state) = (current_view(&cluster, &phone).await, cluster.groups.snapshot());
+    let now = current_view(&cluster, &phone).await;
+    let state = cluster.groups.snapshot();
 
     let unknown = SessionId([9; 16]);
     let sessions = vec![(one.session, 2), (unknown, 3)];
@@ -89,7 +91,8 @@ async fn signed_list_missing_live_session_is_refused() {
     let before = current_view(&cluster, &phone).await;
     let (one, _) = cluster.link("north", &mut phone).await;
     let (two, _) = cluster.link("west", &mut phone).await;
-    let (now, state) = (current_view(&cluster, &phone).await, cluster.groups.snapshot());
+    let now = current_view(&cluster, &phone).await;
+    let state = cluster.groups.snapshot();
     let client = cluster.client(&["north"]);
 
     // A stale list from a primary that has not seen its new companions.

@@ -32,7 +32,8 @@ impl Fixture {
         let (tablet, _) = cluster.link("west", &mut phone).await;
         let client = cluster.no_retry("east");
         let of = |region| cluster.groups.account_shard(region, &phone.account);
-        let (home, suspension_shard) = (of("west"), of("east"));
+        let home = of("west");
+        let suspension_shard = of("east");
         Self { cluster, client, home, suspension_shard, phone, laptop, tablet }
     }
 
@@ -53,7 +54,8 @@ impl Fixture {
             session: raw(of.session.as_bytes()),
             ..Question::default()
         };
-        let (questions, level) = (of.iter().map(question).collect(), Level::Local.into());
+        let questions = of.iter().map(question).collect();
+        let level = Level::Local.into();
         let message = ValidateStreamRequest { batch: 1, level, questions, home_region: String::new() };
         self.client.validate_many(message).await.unwrap().replies
     }
@@ -127,7 +129,8 @@ async fn tombstone_overrides_suspension_after_outage() {
 #[tokio::test(start_paused = true)]
 async fn suspension_needs_primary_and_sustained_outage() {
     let fixture = Fixture::with_home_outage(6_000).await;
-    let (client, request) = (&fixture.client, fixture.cluster.request());
+    let client = &fixture.client;
+    let request = fixture.cluster.request();
     client.unlink(&fixture.laptop, &fixture.laptop.session, request).await.expect_err("a companion cannot suspend");
     let ops = fixture.cluster.no_retry(OPS);
     let operator = Operator { client: &ops, account: &fixture.phone.account, request };
@@ -166,7 +169,8 @@ async fn feed_reports_suspension_and_lift() {
     let first = next_suspensions(&mut feed).await;
     assert_eq!(first, (fixture.suspension_shard.0, vec![(fixture.laptop.session, true)]));
 
-    let (account, session) = (fixture.phone.account.clone(), fixture.laptop.session);
+    let account = fixture.phone.account.clone();
+    let session = fixture.laptop.session;
     let lift = Command::Lift { account, session, request, has_ended: false };
     let lifted = fixture.cluster.groups.propose_as_leader(fixture.suspension_shard, lift);
     assert!(matches!(lifted.reply, Ok(Outcome::Done)), "{lifted:?}");

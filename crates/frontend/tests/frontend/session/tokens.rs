@@ -199,7 +199,8 @@ async fn token_verdict_follows_session_state() {
     let client = cluster.client(&["north"]);
     let mut phone = cluster.register("ann", "west").await;
     let (companion, _) = cluster.link("north", &mut phone).await;
-    let (old, token) = (renew(&cluster, &phone).await, renew(&cluster, &companion).await);
+    let old = renew(&cluster, &phone).await;
+    let token = renew(&cluster, &companion).await;
 
     let (rotated, _) = client.rotate_key(&phone, &cluster.device(), cluster.request()).await.unwrap();
     assert_eq!(validate_token(&client, &old).await, Summary::Stale(TokenProblem::TokenRotated));
@@ -243,7 +244,8 @@ async fn refresher_renews_until_sign_out() {
 #[tokio::test(start_paused = true)]
 async fn refresher_does_not_repeat_an_outdated_refusal() {
     let (cluster, phone) = Cluster::with_account("west").await;
-    let (client, ops) = (cluster.client(&["north"]), cluster.client(&[OPS]));
+    let client = cluster.client(&["north"]);
+    let ops = cluster.client(&[OPS]);
     let operator = || Operator { client: &ops, account: &phone.account, request: cluster.request() };
     let refresher = TokenRefresher::start(&client, &cluster.env, phone.clone(), Audience::Edge);
     let first = refresher.token().await.unwrap();
@@ -258,7 +260,8 @@ async fn refresher_does_not_repeat_an_outdated_refusal() {
 #[tokio::test]
 async fn key_rotation_keeps_tokens_and_retirement_forces_renewal() {
     let (cluster, phone) = Cluster::with_account("west").await;
-    let (client, operator) = (cluster.client(&["north"]), cluster.client(&[OPS]));
+    let client = cluster.client(&["north"]);
+    let operator = cluster.client(&[OPS]);
     let first = renew(&cluster, &phone).await;
     let signing = async || {
         let keys = client.signing_keys(0).await.unwrap().keys;
@@ -317,8 +320,10 @@ async fn tokens_verify_with_published_keys() {
 #[tokio::test(start_paused = true)]
 async fn acquire_connection_is_idempotent_and_needs_valid_token() {
     let cluster = Cluster::start().await;
-    let (ann, bob) = (cluster.register("ann", "west").await, cluster.register("bob", "west").await);
-    let (token, bobs) = (renew(&cluster, &ann).await, renew(&cluster, &bob).await);
+    let ann = cluster.register("ann", "west").await;
+    let bob = cluster.register("bob", "west").await;
+    let token = renew(&cluster, &ann).await;
+    let bobs = renew(&cluster, &bob).await;
     let acquire = async |token: &str, request: u8| {
         let request = AcquireConnectionRequest {
             token: token.into(),

@@ -13,7 +13,8 @@ use kindred_wire::reason::Reason;
 use kindred_wire::shards::ShardError;
 
 fn question(member: &LinkedDevice) -> Question {
-    let (account, session) = (raw(member.account.as_bytes()), raw(member.session.as_bytes()));
+    let account = raw(member.account.as_bytes());
+    let session = raw(member.session.as_bytes());
     Question { account, session, ..Question::default() }
 }
 

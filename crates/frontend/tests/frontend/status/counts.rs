@@ -35,7 +35,9 @@ async fn each_step_counts_once_whichever_node_repeats_it() {
     // The first account links in one command or by the saga, depending on the ticket's slot; the second by the saga.
     for home in ["north", "west"] {
         let (cluster, mut phone) = Cluster::with_account(home).await;
-        let (device, open, approve) = (cluster.device(), cluster.request(), cluster.request());
+        let device = cluster.device();
+        let open = cluster.request();
+        let approve = cluster.request();
         let north = cluster.client(&["north"]);
         north.open(&device, &requester("1.0"), open).await.unwrap();
         let qr = Qr::parse(&north.open(&device, &requester("1.0"), open).await.unwrap().qr_payload).unwrap();
@@ -104,7 +106,8 @@ async fn abandoned_and_declined_tickets_are_not_failures() {
 #[tokio::test(start_paused = true)]
 async fn a_device_over_its_own_rate_limit_is_declined() {
     let cluster = Cluster::start().await;
-    let (client, device) = (cluster.no_retry("north"), cluster.device());
+    let client = cluster.no_retry("north");
+    let device = cluster.device();
     for _ in 0..100 {
         let _ = Companion::open(&cluster, &client, device.clone(), "1.0").await;
     }
@@ -137,8 +140,10 @@ async fn a_retryable_error_counts_only_if_the_pairing_does_not_move_on() {
 
 async fn check_retryable_errors(are_shards_remote: bool) {
     let (cluster, mut phone) = start(are_shards_remote).await;
-    let (waiting, resumed) = (Companion::new(&cluster).await, Companion::new(&cluster).await);
-    let (gives_up, persists) = (cluster.device(), cluster.device());
+    let waiting = Companion::new(&cluster).await;
+    let resumed = Companion::new(&cluster).await;
+    let gives_up = cluster.device();
+    let persists = cluster.device();
     set_leaderless(&cluster, Some(1));
     for node in ["east", OPS].repeat(5) {
         for device in [&gives_up, &persists] {
@@ -247,7 +252,8 @@ async fn every_end_of_a_handoff_is_counted_in_its_tickets_segment() {
 #[tokio::test(start_paused = true)]
 async fn a_stall_counts_when_it_begins_even_if_both_sides_send_heartbeats() {
     let (cluster, mut phone) = Cluster::with_account("west").await;
-    let (client, ops) = (cluster.client(&["east"]), cluster.client(&[OPS]));
+    let client = cluster.client(&["east"]);
+    let ops = cluster.client(&[OPS]);
     let manifest = Manifest { chunks: 100, ..Manifest::default() };
     let timeouts = Timeouts { first_heartbeat_ms: 10_000, stall_ms: 10_000, total_ms: 3_600_000 };
     let mut linked = Vec::new();
@@ -285,7 +291,8 @@ async fn the_app_that_a_phone_runs_now_counts_instead_of_the_one_at_registration
     let updated = cluster.client(&["west"]).with_app("ios", "8.1.0");
     let companion = Companion::new(&cluster).await;
     updated.scan(&mut phone, &companion.qr.reference, cluster.request()).await.unwrap();
-    let (ticket, device_key) = (companion.qr.ticket().unwrap(), companion.qr.device_key);
+    let ticket = companion.qr.ticket().unwrap();
+    let device_key = companion.qr.device_key;
     let approval = Approve { ticket, device_key, replaces: None, envelope: Vec::new() };
     let receipt = updated.approve(&phone, &approval, cluster.request()).await.unwrap();
     updated.unlink(&phone, &receipt.session, cluster.request()).await.unwrap();
@@ -300,7 +307,8 @@ async fn the_app_that_a_phone_runs_now_counts_instead_of_the_one_at_registration
 #[tokio::test(start_paused = true)]
 async fn each_sign_out_counts_once_under_its_reason() {
     let (cluster, mut phone) = Cluster::with_account("west").await;
-    let (client, ops) = (cluster.client(&["east"]), cluster.client(&[OPS]));
+    let client = cluster.client(&["east"]);
+    let ops = cluster.client(&[OPS]);
     client.set_limit(&phone, 16, cluster.request()).await.unwrap();
     let mut linked = Vec::new();
     for _ in 0..7 {
@@ -321,7 +329,8 @@ async fn each_sign_out_counts_once_under_its_reason() {
     client.unlink_others(&mut phone, cluster.request()).await.unwrap();
     // A migration copies the tombstones, which are not new sign-outs.
     Operator { client: &ops, account: &phone.account, request: cluster.request() }.move_to("east").await.unwrap();
-    let (device, info) = (cluster.device(), DeviceInfo::default());
+    let device = cluster.device();
+    let info = DeviceInfo::default();
     let (phone, _) = client.replace_primary(&phone, &device, &info, true, cluster.request()).await.unwrap();
     client.delete_account(&phone, cluster.request()).await.unwrap();
 

@@ -38,7 +38,8 @@ impl Companion {
 
     async fn scan(&self, cluster: &Cluster, phone: &mut LinkedDevice) -> Result<Approve, Error> {
         cluster.no_retry("east").scan(phone, &self.qr.reference, cluster.request()).await?;
-        let (ticket, device_key) = (self.qr.ticket().unwrap(), self.device.key());
+        let ticket = self.qr.ticket().unwrap();
+        let device_key = self.device.key();
         Ok(Approve { ticket, device_key, replaces: None, envelope: Vec::new() })
     }
 

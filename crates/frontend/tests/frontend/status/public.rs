@@ -37,7 +37,8 @@ async fn the_summary_follows_the_traffic_and_is_cached_briefly() {
     attempt_links(&cluster, 16, "see evil.example").await;
     assert!(!check(Condition::Degraded, "Some attempts").await.is_partial);
 
-    let (request, message) = (cluster.request(), "We are on it".to_owned());
+    let request = cluster.request();
+    let message = "We are on it".to_owned();
     let region = Some(cluster.groups.region("east"));
     cluster.groups.change_linking(LinkingStep::OpenIncident { request, region, message, tickets_per_second: 100 });
     cluster.groups.disconnect("b");
@@ -70,7 +71,8 @@ async fn diagnose_names_a_fresh_fault_and_forgets_a_past_one() {
     let outdated = pb::DiagnoseRequest { error: "CLIENT_OUTDATED".into(), policy_version: Some(1), ..report.clone() };
     assert_eq!(cause(&outdated).await, Cause::Rollout);
 
-    let (request, action) = (cluster.request(), kindred_core::linking::RolloutAction::RollBack);
+    let request = cluster.request();
+    let action = kindred_core::linking::RolloutAction::RollBack;
     cluster.groups.change_linking(LinkingStep::Change { request, rollout: 1, action, note: String::new() });
     pass(&cluster, 20_000).await;
     attempt_links(&cluster, 100, "1.0").await;

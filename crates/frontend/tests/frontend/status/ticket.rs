@@ -18,7 +18,8 @@ async fn check(cluster: &Cluster, ticket: &TicketId, state: &str, phrase: &str) 
 #[tokio::test(start_paused = true)]
 async fn each_state_names_who_must_act() {
     let (cluster, mut phone) = Cluster::with_account("west").await;
-    let (client, companion) = (cluster.no_retry("north"), Companion::new(&cluster).await);
+    let client = cluster.no_retry("north");
+    let companion = Companion::new(&cluster).await;
     let ticket = companion.qr.ticket().unwrap();
     cluster.advance(2_000);
     let open = check(&cluster, &ticket, "OPEN", "scan the QR code").await;
@@ -29,7 +30,8 @@ async fn each_state_names_who_must_act() {
     let scanned = check(&cluster, &ticket, "SCANNED", &format!("approve on session {}", phone.session)).await;
     assert_eq!(scanned.account, phone.account.as_bytes());
 
-    let (shard, request) = (cluster.groups.ticket_shard(&ticket), cluster.request());
+    let shard = cluster.groups.ticket_shard(&ticket);
+    let request = cluster.request();
     cluster.groups.fail_submits(shard, &[(FailAt::After, ShardError::OutcomeUnknown)]);
     client.approve(&phone, &approval, request).await.unwrap_err();
     check(&cluster, &ticket, "APPROVED", "shard in region west").await;
@@ -45,7 +47,8 @@ async fn each_state_names_who_must_act() {
 #[tokio::test(start_paused = true)]
 async fn both_lookups_show_a_refused_approval_and_who_scanned_an_expired_ticket() {
     let (cluster, mut phone) = Cluster::with_account("west").await;
-    let (client, companion) = (cluster.no_retry("north"), Companion::new(&cluster).await);
+    let client = cluster.no_retry("north");
+    let companion = Companion::new(&cluster).await;
     let approve = companion.scan(&cluster, &mut phone).await.unwrap();
     let mut approval = client.approval(&phone, &approve, cluster.request());
     approval.proof.as_mut().unwrap().signature = vec![1; 64].into();

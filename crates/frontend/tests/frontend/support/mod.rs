@@ -154,11 +154,13 @@ impl Cluster {
     pub async fn start_with_limits(limits: ServiceLimits) -> Self {
         let fake_env = Arc::new(FakeEnv { now_ms: AtomicU64::new(5), draws: AtomicU64::new(0) });
         let env = Env { clock: fake_env.clone(), entropy: fake_env.clone() };
-        let (groups, failpoints) = (Groups::new(), Arc::new(FailpointLog::default()));
+        let groups = Groups::new();
+        let failpoints = Arc::new(FailpointLog::default());
         groups.make_keys();
         groups.announce_nodes();
         let net: Arc<dyn Net> = Arc::new(MemoryNet::default());
-        let (calls, mut servers) = (Arc::<Mutex<BTreeMap<_, _>>>::default(), BTreeMap::new());
+        let calls = Arc::<Mutex<BTreeMap<_, _>>>::default();
+        let mut servers = BTreeMap::new();
         for (region, index, is_ops) in [("north", 0, false), ("east", 1, false), ("west", 2, false), (OPS, 1, true)] {
             let shards = Arc::new(MemoryShards::at(groups.clone(), RegionIndex(index)).named(NODES[servers.len()]));
             let vault: Arc<dyn Vault> = if is_ops { Arc::new(NoVault) } else { Arc::new(PlaintextVault::default()) };
@@ -275,7 +277,8 @@ impl Cluster {
 
     /// Opens a ticket in `region` and scans it with `phone`.
     pub async fn open_and_scan(&self, region: &str, phone: &mut LinkedDevice) -> (Device, Approve) {
-        let (client, device) = (self.client(&[region]), self.device());
+        let client = self.client(&[region]);
+        let device = self.device();
         let opened = client.open(&device, &Requester::default(), self.request()).await.unwrap();
         let qr = Qr::parse(&opened.qr_payload).unwrap();
         assert_eq!((qr.region.as_str(), qr.device_key), (region, device.key()));

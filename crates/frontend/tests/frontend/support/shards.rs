@@ -205,7 +205,8 @@ impl Groups {
 
     /// The ticket keys that this shard's leader would hold.
     fn ticket_keys(&self, shard: ShardId) -> TicketKeys {
-        let (keys, region) = (self.region_keys(), self.region_of(shard));
+        let keys = self.region_keys();
+        let region = self.region_of(shard);
         let opened =
             keys.of(Purpose::Ticket, region).map(|key| TicketKey(key.encrypted.as_slice().try_into().unwrap()));
         TicketKeys::new(keys.active(Purpose::Ticket, region).map(|key| key.id), opened)
@@ -213,7 +214,8 @@ impl Groups {
 
     /// A ticket's first QR reference.
     pub fn reference(&self, ticket: &TicketId) -> Vec<u8> {
-        let (shard, key) = (self.ticket_shard(ticket), Key::Ticket(*ticket));
+        let shard = self.ticket_shard(ticket);
+        let key = Key::Ticket(*ticket);
         let found = self.groups.lock()[&shard].memory.records.get(&key).cloned();
         let Some(Record::Ticket(found)) = found else { panic!("there is no such ticket") };
         self.ticket_keys(shard).of(&found).unwrap().reference(ticket, 0)
@@ -335,7 +337,8 @@ impl Groups {
     /// Reduces a tombstone to a stub, as happens after 90 days.
     pub fn reduce_to_stub(&self, account: &AccountId, session: &SessionId) {
         let shard = self.home_shard(account);
-        let (full, stub) = (Key::Tombstone(account.clone(), *session), Key::Stub(account.clone(), *session));
+        let full = Key::Tombstone(account.clone(), *session);
+        let stub = Key::Stub(account.clone(), *session);
         let mut groups = self.groups.lock();
         let memory = &mut groups.get_mut(&shard).unwrap().memory;
         let Some(Record::Tombstone(tombstone)) = memory.get(&full).unwrap() else { panic!("no tombstone") };

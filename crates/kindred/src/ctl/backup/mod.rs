@@ -140,15 +140,18 @@ fn list(args: &LocationArgs, output: Output) -> anyhow::Result<()> {
     let mut rows = table(&["name", "taken", "cluster", ">bytes", "restored as incarnation", "per shard"]);
     let mut backups = Vec::new();
     for backup @ Backup { name, .. } in &listing.backups {
-        let (bytes, is_per_shard) = (listing.total_bytes(backup), listing.parts_of(*name).next().is_some());
+        let bytes = listing.total_bytes(backup);
+        let is_per_shard = listing.parts_of(*name).next().is_some();
         let restores = listing.restores.iter().filter(|restore| restore.backup == *name);
         let restored: Vec<_> = restores.map(|restore| restore.incarnation).collect();
-        let (cluster, numbers) = (name.cluster.to_string(), restored.iter().map(u64::to_string).collect::<Vec<_>>());
+        let cluster = name.cluster.to_string();
+        let numbers = restored.iter().map(u64::to_string).collect::<Vec<_>>();
         backups.push(json!({
             "name": name.to_string(), "cluster": cluster, "incarnation": name.incarnation, "wall_ms": name.time_ms,
             "bytes": bytes, "restored_as": restored, "per_shard": is_per_shard,
         }));
-        let (taken, per_shard) = (timestamp(name.time_ms), if is_per_shard { "yes" } else { "no" }.to_owned());
+        let taken = timestamp(name.time_ms);
+        let per_shard = if is_per_shard { "yes" } else { "no" }.to_owned();
         rows.add_row([name.to_string(), taken, cluster, thousands(bytes), numbers.join(", "), per_shard]);
     }
     let mut text = if backups.is_empty() { format!("{} has no backups.", args.location) } else { lines(&rows) };
@@ -190,7 +193,8 @@ fn list(args: &LocationArgs, output: Output) -> anyhow::Result<()> {
 }
 
 fn verify(args: &SourceArgs, output: Output) -> anyhow::Result<()> {
-    let (key, location) = (args.key.load()?, args.location.open()?);
+    let key = args.key.load()?;
+    let location = args.location.open()?;
     let listing = location.list().map_err(exit_error)?;
     let backup = args.select(&listing, None)?;
     let summary = match StoredParts::open(&location, &listing, &backup, &key)? {

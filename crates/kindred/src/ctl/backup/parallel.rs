@@ -27,7 +27,8 @@ impl Workers {
         work: impl Fn(&J, &Self) -> anyhow::Result<T> + Sync,
     ) -> anyhow::Result<Vec<T>> {
         let workers = Self { progress: Mutex::new((Progress::new(unit), 0)), failure: OnceLock::new() };
-        let (next, results) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
+        let next = AtomicUsize::new(0);
+        let results = Mutex::new(Vec::new());
         let take_jobs = || {
             while let Some(job) = jobs.get(next.fetch_add(1, Ordering::Relaxed)) {
                 match workers.advance(0).and_then(|()| work(job, &workers)) {

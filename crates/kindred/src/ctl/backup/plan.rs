@@ -143,7 +143,8 @@ mod tests {
         assert_eq!(decide(&[0], backup, Some(second), 0), Ok(Next::Join(16)));
         assert_eq!(decide(&[0], backup, Some(first), 0), Ok(Next::AlreadyRestored(16)));
         assert_eq!(decide(&[0], backup, Some(first), 16), Ok(Next::NewIncarnation));
-        let (newer, other) = (Name { time_ms: 2, ..backup }, Member { id: 6, ..second });
+        let newer = Name { time_ms: 2, ..backup };
+        let other = Member { id: 6, ..second };
         for (backup, member, problem) in
             [(backup, Some(other), "other --nodes"), (backup, None, "other --nodes"), (newer, Some(second), "another")]
         {

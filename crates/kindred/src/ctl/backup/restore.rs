@@ -98,7 +98,8 @@ pub(super) fn run(args: &Args, output: Output) -> anyhow::Result<()> {
         );
         return skip(output, "already_restored", &explanation);
     }
-    let (key, backup) = (args.source.key.load()?, args.source.select(&listing, accepted)?);
+    let key = args.source.key.load()?;
+    let backup = args.source.select(&listing, accepted)?;
     let cluster = backup.name.cluster;
     if let Some(accepted) = accepted.filter(|accepted| *accepted != cluster) {
         let note = if config.cluster.id.is_some() { ", the generated id; cluster.id is only for devices" } else { "" };
@@ -108,7 +109,8 @@ pub(super) fn run(args: &Args, output: Output) -> anyhow::Result<()> {
     }
     let parts = StoredParts::open(&location, &listing, &backup, &key)?;
     let share = share(&config, &nodes, parts.as_ref(), &backup)?;
-    let (member, after) = (share.as_ref().map(|(_, member)| *member), args.after_incarnation.unwrap_or_default());
+    let member = share.as_ref().map(|(_, member)| *member);
+    let after = args.after_incarnation.unwrap_or_default();
     let joined = match plan::next(&listing, backup.name, member, after)? {
         Next::NewIncarnation => None,
         Next::Join(incarnation) => Some(incarnation),
@@ -123,7 +125,8 @@ pub(super) fn run(args: &Args, output: Output) -> anyhow::Result<()> {
     let before = |number: u64| number.saturating_sub(restore::INCARNATIONS_SKIPPED + 1);
     let latest = reserved.map_or_else(|| listing.latest_incarnation(cluster), before).max(after);
     let target = target(&config, joined.map_or(latest, before)).map_err(Exit::usage)?;
-    let (data_dir, bytes) = (&config.node.data_dir, listing.total_bytes(&backup));
+    let data_dir = &config.node.data_dir;
+    let bytes = listing.total_bytes(&backup);
     let job = Job { args, data_dir, location: &location, key: &key, backup, bytes, parts, share, target, reserved };
     if accepted.is_none() {
         return job.preview(output);
@@ -139,7 +142,8 @@ fn share(
     parts: Option<&StoredParts<'_>>,
     backup: &Backup,
 ) -> anyhow::Result<Option<(Placement, Member)>> {
-    let (name, region) = (&config.node.name, &config.node.region);
+    let name = &config.node.name;
+    let region = &config.node.region;
     let Some((number, (_, listed))) = nodes.iter().enumerate().find(|(_, (node, _))| *node == name) else {
         return Ok(None);
     };
@@ -319,7 +323,8 @@ impl Job<'_> {
     }
 
     fn restore(&self, output: Output) -> anyhow::Result<()> {
-        let (target, env) = (&self.target, kindred_client::env::real());
+        let target = &self.target;
+        let env = kindred_client::env::real();
         if let Some(parts) = &self.parts {
             let manifest = &parts.manifest;
             return self.write(&manifest.summary, output, |engine, progress| {

@@ -70,13 +70,15 @@ pub(super) async fn run(nodes: &ClusterArgs, args: Args, output: Output) -> anyh
     // So that an interrupted upload is removed.
     signals::install(Hangup::Stops)?;
     let deadline = nodes.timeout().map(|timeout| Instant::now() + timeout);
-    let (net, addresses) = (nodes.net(Role::Operator)?, nodes.addresses().to_vec());
+    let net = nodes.net(Role::Operator)?;
+    let addresses = nodes.addresses().to_vec();
     let node = Node { client: nodes.client_over(net.clone())?, net, addresses, runtime: Handle::current(), deadline };
     blocking(move || save(&node, &args, output)).await
 }
 
 fn save(node: &Node, args: &Args, output: Output) -> anyhow::Result<()> {
-    let (started, key) = (Instant::now(), args.key.load()?);
+    let started = Instant::now();
+    let key = args.key.load()?;
     let (location, existing) = open(&args.location)?;
     let threads = args.parallel.map_or_else(default_threads, |threads| threads as usize);
     let Saved { backup, summary, is_read_back, sources, relayed_shards } = match args.per_shard {
@@ -225,7 +227,8 @@ fn read_back(node: &Node, location: &Location, backup: &Backup, key: &BackupKey)
         }
         reader => reader.map_err(exit_error)?,
     };
-    let (mut progress, mut bytes) = (Progress::new("bytes read back"), 0);
+    let mut progress = Progress::new("bytes read back");
+    let mut bytes = 0;
     for message in reader {
         bytes += message.map_err(exit_error)?.len() as u64;
         progress.set(bytes);

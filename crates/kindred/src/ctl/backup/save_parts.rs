@@ -42,7 +42,8 @@ pub(super) fn upload(node: &Node, location: &Location, key: &BackupKey, threads:
         Err(error) if is_missing_method(&error) => return Err(no_backups("per-shard backups")),
         opened => opened.rpc_context("take a backup")?,
     };
-    let (client, held) = (node.client.clone(), sources.clone());
+    let client = node.client.clone();
+    let held = sources.clone();
     let holding = node.runtime.spawn(async move {
         loop {
             sleep(HOLD_INTERVAL).await;
@@ -112,7 +113,8 @@ struct Job<'a> {
 
 /// Takes the nodes in turn, so that the threads read from different ones. The addresses share the relaying.
 fn jobs<'a>(sources: &'a [BackupSource], reached: &BTreeMap<usize, String>) -> Vec<Job<'a>> {
-    let (mut relays, mut jobs) = (reached.keys().cycle(), Vec::new());
+    let mut relays = reached.keys().cycle();
+    let mut jobs = Vec::new();
     for source in sources {
         let direct = reached.iter().find(|(_, name)| **name == source.node).map(|(at, _)| at);
         for (turn, shard) in source.shards.iter().enumerate() {
@@ -141,13 +143,17 @@ impl Uploader<'_> {
     }
 
     fn upload(&self, job: &Job<'_>, workers: &Workers) -> anyhow::Result<SavedShard> {
-        let (node, shard, client) = (self.node, job.shard, self.connect(job.address)?);
+        let node = self.node;
+        let shard = job.shard;
+        let client = self.connect(job.address)?;
         let create = |kind| self.location.write_part(self.part(shard, kind), self.key).map_err(exit_error);
-        let (mut data, mut index) = (create(PartKind::Records)?, create(PartKind::Index)?);
+        let mut data = create(PartKind::Records)?;
+        let mut index = create(PartKind::Index)?;
         let mut verifier = ShardVerifier::new(ShardId(shard));
         // The node reads the next page while this thread compresses the previous one.
         let fetch = |page| {
-            let (client, BackupSource { node: holder, session, .. }) = (client.clone(), job.source);
+            let client = client.clone();
+            let BackupSource { node: holder, session, .. } = job.source;
             let request = ReadBackupRequest { node: holder.clone(), session: *session, shard, page };
             (page, node.runtime.spawn(async move { client.read_backup(request).await }))
         };

@@ -87,7 +87,8 @@ pub enum Next {
 impl Reader {
     pub fn open(path: &Path) -> Result<Self, Error> {
         let input = BufReader::with_capacity(1 << 20, File::open(path).map_err(io_error(path))?);
-        let (extent, header) = (Extent::default(), pb::ExportHeader::default());
+        let extent = Extent::default();
+        let header = pb::ExportHeader::default();
         let mut reader = Self { path: path.to_owned(), input, hash: Context::new(&SHA256), extent, header };
         match reader.frame()? {
             Some((Frame::Header(header), bytes)) if header.format == FORMAT => {
@@ -196,7 +197,8 @@ impl Writer {
     pub fn create(path: &Path, header: pb::ExportHeader) -> Result<Self, Error> {
         let options = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
         let file = options.map_err(io_error(path))?;
-        let (output, hash) = (BufWriter::with_capacity(1 << 20, file), Context::new(&SHA256));
+        let output = BufWriter::with_capacity(1 << 20, file);
+        let hash = Context::new(&SHA256);
         let mut writer = Self { path: path.to_owned(), output, hash, extent: Extent::default() };
         writer.write(Frame::Header(header))?;
         writer.flush()?;
@@ -221,7 +223,8 @@ impl Writer {
 
     pub fn finish(&mut self) -> Result<(), Error> {
         let sha256 = self.hash.clone().finish().as_ref().to_vec().into();
-        let (accounts, too_large) = (self.extent.accounts, self.extent.too_large);
+        let accounts = self.extent.accounts;
+        let too_large = self.extent.too_large;
         self.write(Frame::Trailer(pb::ExportTrailer { accounts, too_large, sha256 }))?;
         self.extent.is_complete = true;
         self.flush()?;

@@ -21,7 +21,8 @@ pub(crate) fn complete_file(dir: &Path) -> PathBuf {
 }
 
 fn pages(path: &Path) -> Result<(Vec<pb::ExportAccountsReply>, bool), Error> {
-    let (mut reader, mut pages) = (Reader::open(path)?, Vec::new());
+    let mut reader = Reader::open(path)?;
+    let mut pages = Vec::new();
     loop {
         match reader.next()? {
             Next::Accounts(page) => pages.push(page),

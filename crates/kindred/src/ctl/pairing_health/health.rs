@@ -180,7 +180,8 @@ fn window(seconds: u32) -> String {
 
 fn anomalies(anomalies: &[Anomaly], is_history: bool) -> Option<String> {
     let line = |anomaly: &Anomaly| {
-        let (first, last) = (timestamp(anomaly.first_seen_ms), timestamp(anomaly.last_seen_ms));
+        let first = timestamp(anomaly.first_seen_ms);
+        let last = timestamp(anomaly.last_seen_ms);
         let when = if is_history { format!("from {first} to {last}") } else { "now".to_owned() };
         format!("Unusual {when}: {}\n", escaped(&anomaly.to_string()))
     };
@@ -199,7 +200,8 @@ fn outcomes(all: &Segment, baseline: &Segment) -> String {
 /// Formats the first `limit` rows.
 fn limited(header: &[&str], all: Vec<Vec<String>>, limit: usize) -> Option<String> {
     let hidden = if limit == 0 { 0 } else { all.len().saturating_sub(limit) };
-    let (shown, mut rows) = (all.len() - hidden, table(header));
+    let shown = all.len() - hidden;
+    let mut rows = table(header);
     rows.add_rows(all.into_iter().take(shown));
     let more = if hidden == 0 { String::new() } else { format!(" and {hidden} more; --limit 0 shows all\n") };
     (shown > 0).then(|| lines(&rows) + &more)

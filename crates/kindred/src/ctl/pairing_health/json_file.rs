@@ -51,7 +51,8 @@ fn parse_snapshot(text: &str) -> Result<(Snapshot, Vec<String>), String> {
     let Some(Value::Array(segments)) = object.get("segments") else {
         return Err("`segments` must be a list; `kindred ctl health --output json` writes a snapshot".to_owned());
     };
-    let (known, known_in_segment) = (json!(Snapshot::default()), json!(Segment::default()));
+    let known = json!(Snapshot::default());
+    let known_in_segment = json!(Segment::default());
     let mut unknown: Vec<_> = object.keys().filter(|key| known.get(key.as_str()).is_none()).cloned().collect();
     for (index, segment) in segments.iter().enumerate() {
         let fields = segment.as_object().ok_or_else(|| format!("`segments[{index}]` must be an object"))?;

@@ -34,7 +34,8 @@ struct RefusedApp {
 
 impl Forecast {
     pub(super) fn new(policy: &LinkingPolicy, segments: &[Segment]) -> Self {
-        let (mut apps, mut platforms) = (BTreeMap::<_, u64>::new(), BTreeMap::<_, (u64, u64)>::new());
+        let mut apps = BTreeMap::<_, u64>::new();
+        let mut platforms = BTreeMap::<_, (u64, u64)>::new();
         for segment in segments {
             let not_opened = Outcome::LinkFailed.reasons(segment).filter(|it| it.stage == Stage::Open);
             let requests = sum(not_opened.map(|it| it.count).chain([segment.opened]));
@@ -92,7 +93,8 @@ mod tests {
     #[test]
     fn outdated_apps_and_forbidden_methods_are_counted_once() {
         let segment = |platform: &str, version: &str, opened, opened_by_code| {
-            let (platform, app_version) = (platform.to_owned(), version.to_owned());
+            let platform = platform.to_owned();
+            let app_version = version.to_owned();
             Segment { platform, app_version, opened, opened_by_code, ..Segment::default() }
         };
         let segments = [segment("web", "2.0", 60, 10), segment("web", "2.1", 20, 5), segment("mac", "1.0", 20, 1)];

@@ -148,7 +148,8 @@ async fn change(
             latest.ok_or_else(|| Exit::refused(format!("{operation}: no rollout has been started")))?
         }
     };
-    let (request_id, note) = (new_request_id(), note.unwrap_or_default());
+    let request_id = new_request_id();
+    let note = note.unwrap_or_default();
     let request = pb::ChangeRolloutRequest { request_id, policy_version, action: action.into(), note };
     let rollout = client.change_rollout(request).await.rpc_context(operation)?.rollout.unwrap_or_default();
     output.print(&json!({ "rollout": show::rollout_json(&rollout) }), show::summary(&rollout))

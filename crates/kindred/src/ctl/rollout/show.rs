@@ -48,7 +48,8 @@ pub(in crate::ctl) fn author(event: &pb::LinkingEvent) -> String {
 }
 
 pub(super) fn summary(rollout: &pb::Rollout) -> String {
-    let (version, state) = (version(rollout), state_name(rollout));
+    let version = version(rollout);
+    let state = state_name(rollout);
     format!("Rollout of policy {version}: {state}, stage {} of {}.", rollout.stage + 1, stage_list(rollout).len())
 }
 
@@ -119,7 +120,8 @@ fn measurements(progress: &pb::RolloutProgress) -> String {
         ("control", arm(progress.control_failures, progress.control_attempts)),
     ];
     if progress.expected_refusals > 0 {
-        let (devices, share) = (thousands(progress.expected_refusals), 100.0 * progress.refused_share);
+        let devices = thousands(progress.expected_refusals);
+        let share = 100.0 * progress.refused_share;
         rows.push(("expected refusals", format!("{devices} devices ({share:.1}% of those with the new policy)")));
     }
     for it in progress.outcomes.iter().filter(|it| it.candidate_count > 0 || it.control_count > 0) {
@@ -147,7 +149,8 @@ fn history(rollouts: &[pb::Rollout]) -> String {
     for (age, rollout) in rollouts.iter().enumerate().rev() {
         let skipped = if age == 0 { 0 } else { rollout.events.len().saturating_sub(1) };
         for event in &rollout.events[skipped..] {
-            let (policy, time) = (version(rollout).to_string(), timestamp(event.wall_ms));
+            let policy = version(rollout).to_string();
+            let time = timestamp(event.wall_ms);
             rows.add_row([policy, time, printable(&event.action), author(event), printable(&event.note)]);
         }
     }

@@ -83,7 +83,8 @@ pub(super) struct LanListener {
 impl LanListener {
     /// Provides the certificate and stores the address, both in the cluster's directory `root`.
     pub(super) fn prepare(self, root: &Path, env: &Env) -> anyhow::Result<(TcpListener, Lan)> {
-        let (dir, socket) = (std::path::absolute(root.join(DIRECTORY))?, self.listener.local_addr()?);
+        let dir = std::path::absolute(root.join(DIRECTORY))?;
+        let socket = self.listener.local_addr()?;
         let certificate = SelfSigned::load_or_issue(&dir, socket.ip(), env.clock.wall_ms())?;
         let file = dir.join(ADDRESS_FILE);
         std::fs::write(&file, socket.to_string()).with_context(|| format!("write {}", file.display()))?;

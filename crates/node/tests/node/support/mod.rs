@@ -70,7 +70,9 @@ impl Net for TestNet {
     }
 
     fn listen(&self, address: String) -> BoxFuture<'static, io::Result<Box<dyn Listener>>> {
-        let (bound, handshake, accepted) = (Tcp.listen(address), self.handshake.clone(), self.accepted.clone());
+        let bound = Tcp.listen(address);
+        let handshake = self.handshake.clone();
+        let accepted = self.accepted.clone();
         Box::pin(
             async move { Ok(Box::new(TestListener { inner: bound.await?, handshake, accepted }) as Box<dyn Listener>) },
         )
@@ -131,7 +133,8 @@ impl TestNode {
         handshake: Handshake,
         plaintext: Option<Plaintext>,
     ) -> Self {
-        let (engine, critical) = (SimEngine::new(), CriticalTasks::default());
+        let engine = SimEngine::new();
+        let critical = CriticalTasks::default();
         let accepted = Arc::new(AtomicU64::new(0));
         let peer = format!("127.0.0.1:{}", free_port());
         let peers = others.iter().copied().chain([("a", peer.as_str())]);

@@ -46,9 +46,12 @@ fn directory_entries_and_deletions_are_restored() {
 /// The logs of the directory shard and of the home region for three accounts in a row with the id ann. The commands at
 /// even positions claim or register an account, and those at odd positions delete it.
 fn succession() -> (Vec<Invocation>, Vec<Invocation>) {
-    let (mut directory, mut home) = (Vec::new(), Vec::new());
+    let mut directory = Vec::new();
+    let mut home = Vec::new();
     for (claim, set_version) in [(claim("ann"), 1), (ClaimId::after_deletion(2), 3), (ClaimId::after_deletion(4), 5)] {
-        let (account, region, device_key) = (|| id("ann"), RegionIndex(0), PublicKey::ed25519([1; 32]));
+        let account = || id("ann");
+        let region = RegionIndex(0);
+        let device_key = PublicKey::ed25519([1; 32]);
         directory.push(invocation(Command::Claim { account: account(), claim, home: region }, Principal::Cluster));
         directory.push(invocation(Command::MarkDeleted { account: account(), claim }, Principal::Cluster));
         let register =
@@ -64,8 +67,10 @@ fn latest_account_of_an_id_survives_only_if_no_shard_knows_of_its_deletion() {
     let (claims, registers) = succession();
     for (directory, home) in (0..=6).flat_map(|directory| (1..=6).map(move |home| (directory, home))) {
         let disk = Disk::new(0).log(METADATA, 1, claims[..directory].to_vec()).log(HOME, 1, registers[..home].to_vec());
-        let (report, context) = (disk.recover(&[]).unwrap(), format!("{directory} and {home} entries"));
-        let (entry, was_live) = (disk.directory_entry("ann").unwrap(), home % 2 == 1);
+        let report = disk.recover(&[]).unwrap();
+        let context = format!("{directory} and {home} entries");
+        let entry = disk.directory_entry("ann").unwrap();
+        let was_live = home % 2 == 1;
         let is_live = was_live && directory <= home;
         let counts = (report.accounts, report.deleted_again, report.missing);
         assert_eq!(counts, (is_live.into(), (was_live && !is_live).into(), 0), "{context}");
@@ -117,7 +122,8 @@ fn repeated_deletion_has_its_events_from_cluster_version_3() {
 #[test]
 fn later_account_in_another_region_beats_what_is_left_of_the_deleted_one() {
     const AWAY: ShardId = ShardId(200);
-    let (map, east) = (ShardMap::initial(&["north".to_owned(), "east".to_owned()], 1), RegionIndex(1));
+    let map = ShardMap::initial(&["north".to_owned(), "east".to_owned()], 1);
+    let east = RegionIndex(1);
     let (claims, mut registers) = succession();
     registers.truncate(3);
     registers.push(invocation(Command::MoveHome { account: id("ann"), to: east }, Principal::Operator("ops".into())));
@@ -134,10 +140,12 @@ fn later_account_in_another_region_beats_what_is_left_of_the_deleted_one() {
     // The former home region has the first account or its deletion, and the new one has activated or only staged ann.
     for (kept, arrived) in [(1, 2), (2, 2), (1, 1), (2, 1)] {
         let disk = Disk::new(0).log(METADATA, 1, claims[..kept].to_vec()).log(HOME, 1, registers[..kept].to_vec());
-        let (disk, context) = (disk.log(AWAY, 1, steps[..arrived].to_vec()), format!("{kept} and {arrived} entries"));
+        let disk = disk.log(AWAY, 1, steps[..arrived].to_vec());
+        let context = format!("{kept} and {arrived} entries");
         assert_eq!(recover(&[&*disk.0], &map, &env(), &mut |_| {}).unwrap().accounts, 1, "{context}");
         let Some(Record::Account(ann)) = disk.get(AWAY, &Key::Account(id("ann"))) else { panic!("{context}: lost") };
-        let (claim, home_epoch) = (ClaimId::after_deletion(2), ann.home_epoch);
+        let claim = ClaimId::after_deletion(2);
+        let home_epoch = ann.home_epoch;
         let entry =
             DirectoryEntry { account: id("ann"), claim, home: east, state: DirectoryState::Home { home_epoch } };
         assert_eq!(disk.directory_entry("ann"), Some(entry), "{context}");

@@ -46,7 +46,8 @@ fn survivor_becomes_sole_voter_and_counters_advance() {
 #[test]
 fn interrupted_recovery_can_be_repeated() {
     let survivor = disk(0, 6, 3);
-    let (before, untouched) = (survivor.inspect(), survivor.dump());
+    let before = survivor.inspect();
+    let untouched = survivor.dump();
     survivor.0.fail_next_sync();
     assert!(matches!(survivor.recover(&[]), Err(Error::Engine(_))));
     survivor.0.crash(usize::MAX);
@@ -62,7 +63,9 @@ fn interrupted_recovery_can_be_repeated() {
 
 #[test]
 fn fenced_majority_can_undo_a_recovery() {
-    let (mistaken, one, other) = (disk(0, 6, 1), disk(1, 6, 3), disk(2, 6, 2));
+    let mistaken = disk(0, 6, 1);
+    let one = disk(1, 6, 3);
+    let other = disk(2, 6, 2);
     mistaken.recover(&[]).unwrap();
     // The other two were healthy and are now fenced.
     let latest = mistaken.inspect().incarnations.own;
@@ -73,7 +76,8 @@ fn fenced_majority_can_undo_a_recovery() {
     let planned = plan(&[one.inspect(), other.inspect()], &map()).unwrap();
     assert_eq!((planned.incarnation, planned.supersedes), (2, Some(1)));
     assert_eq!(one.recover(&[&other]).unwrap().accounts, 3);
-    let (before, after) = (mistaken.inspect(), one.inspect());
+    let before = mistaken.inspect();
+    let after = one.inspect();
     assert_eq!((after.incarnations.own.number, after.incarnations.is_fenced()), (2, false));
     assert!(after.shards[&HOME].last > before.shards[&HOME].last + INCARNATION_NUMBERS);
     let ann = one.account("ann").unwrap();

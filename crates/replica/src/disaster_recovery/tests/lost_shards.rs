@@ -37,11 +37,13 @@ fn slots_that_a_new_shard_never_received_must_be_named() {
         next.regions[0].shards = vec![(HOME, Slots::range(0..1_024).without(&moved)), (NEW, moved)];
         next
     };
-    let (half, done) = (moved_below(768, 4), ShardMap { transfer: None, ..moved_below(1_024, 6) });
+    let half = moved_below(768, 4);
+    let done = ShardMap { transfer: None, ..moved_below(1_024, 6) };
     let name_in = |first: char, slots: Slots| {
         (0..10_000).map(|n| format!("{first}{n}")).find(|name| slots.contains(id(name).slot())).unwrap()
     };
-    let (kept, lost) = (name_in('k', Slots::range(512..768)), name_in('l', Slots::range(768..1_024)));
+    let kept = name_in('k', Slots::range(512..768));
+    let lost = name_in('l', Slots::range(768..1_024));
     let stage = |name: &str, epoch: u64| {
         let applied = apply(&Memory::default(), &entry(1, register_command(name)), 1, RegionIndex(0)).unwrap();
         let accounts = applied.changes.into_iter().filter(|(key, _)| matches!(key, Key::Account(_)));
@@ -89,7 +91,8 @@ fn recovery_from_the_initial_map_skips_the_shard_ids_of_lost_splits() {
 
 #[test]
 fn shard_that_only_its_own_map_lists_is_recovered_unless_an_earlier_recovery_left_it_behind() {
-    let (new, split) = (map().next_shard, map().split(HOME).unwrap().with_stage(Stage::Moving));
+    let new = map().next_shard;
+    let split = map().split(HOME).unwrap().with_stage(Stage::Moving);
     let survivor = disk(0, 6, 3).log(new, 1, vec![]).with_record(new, Key::Map, Record::Map(Box::new(split.clone())));
     assert_eq!(latest_map(&[&*survivor.0], &map()).unwrap(), split);
 

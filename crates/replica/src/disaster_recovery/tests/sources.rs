@@ -15,7 +15,8 @@ use crate::state::stored::Verdict;
 
 #[test]
 fn each_shard_uses_the_most_up_to_date_log() {
-    let (survivor, other) = (disk(0, 6, 1), disk(2, 3, 3));
+    let survivor = disk(0, 6, 1);
+    let other = disk(2, 3, 3);
     let planned = plan(&[survivor.inspect(), other.inspect()], &map()).unwrap();
     let from: Vec<_> = planned.shards.iter().map(|source| (source.shard, source.from, source.is_lossless)).collect();
     assert_eq!(from, [(METADATA, 0, true), (HOME, 1, true)], "two of three are a majority");
@@ -34,7 +35,8 @@ fn each_shard_uses_the_most_up_to_date_log() {
 
 /// Describes a disk of a cluster in which [`HOME`] has moved to nodes b and d, and is being copied to c.
 fn with_assignment(disk: &Disk) -> DataDirInfo {
-    let (mut info, voters) = (disk.inspect(), ["b", "c", "d"].map(String::from).to_vec());
+    let mut info = disk.inspect();
+    let voters = ["b", "c", "d"].map(String::from).to_vec();
     info.registry.cluster_version = ClusterVersion::PARTIAL_PLACEMENT;
     info.registry.assignments.insert(HOME, Assignment { voters, joining: vec!["c".into()], ..Assignment::default() });
     info
@@ -42,7 +44,9 @@ fn with_assignment(disk: &Disk) -> DataDirInfo {
 
 #[test]
 fn half_copied_replica_does_not_count_and_a_former_one_is_marked() {
-    let (former, member, joining) = (disk(0, 6, 1), disk(1, 6, 3), disk(2, 6, 2));
+    let former = disk(0, 6, 1);
+    let member = disk(1, 6, 3);
+    let joining = disk(2, 6, 2);
     // No membership in its log has this id.
     joining.0.commit(vec![put_meta(HOME, MetaKey::Replica, &7_u64)], Durability::Synced).unwrap();
     let planned =
@@ -72,7 +76,8 @@ fn little_free_space_is_only_a_warning() {
 
 #[test]
 fn diverged_replica_is_the_last_resort_and_no_part_of_a_majority() {
-    let (diverged, sound) = (disk(0, 6, 3), disk(1, 6, 2));
+    let diverged = disk(0, 6, 3);
+    let sound = disk(1, 6, 2);
     let source = |replica: u64, disks: &[&Disk]| {
         let verdict = Verdict { replica, cause: "checksum".into() };
         diverged.0.commit(vec![put_meta(HOME, MetaKey::Diverged, &verdict)], Durability::Synced).unwrap();
@@ -99,7 +104,8 @@ fn incompatible_directories_are_refused() {
         Err(Error::Unrecoverable(reason)) => reason,
         other => panic!("{other:?}"),
     };
-    let (survivor, other) = (disk(0, 6, 3), disk(1, 6, 3));
+    let survivor = disk(0, 6, 3);
+    let other = disk(1, 6, 3);
     assert!(
         refused(&[survivor.inspect(), disk(0, 1, 1).inspect()]).contains("two of the data directories belong to a")
     );

@@ -79,7 +79,8 @@ pub(super) fn claim_command(name: &str) -> Invocation {
 }
 
 pub(super) fn register_command(name: &str) -> Invocation {
-    let (device_key, device) = (PublicKey::ed25519([name.as_bytes()[0]; 32]), Device::default());
+    let device_key = PublicKey::ed25519([name.as_bytes()[0]; 32]);
+    let device = Device::default();
     let command = Command::Register { account: id(name), claim: claim(name), home: RegionIndex(0), device_key, device };
     invocation(command, Principal::Key(device_key))
 }
@@ -91,7 +92,8 @@ fn announce_command(name: &str) -> Invocation {
 }
 
 pub(super) fn entry(index: u64, command: Invocation) -> Entry {
-    let (elapsed_ms, entropy) = (10, [index as u8; 32]);
+    let elapsed_ms = 10;
+    let entropy = [index as u8; 32];
     Entry {
         elapsed_ms,
         wall_ms: 1_000 * index,

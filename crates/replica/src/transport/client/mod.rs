@@ -238,7 +238,8 @@ impl PeerConnection {
     }
 
     fn dispatch(&self, frames: Frames) {
-        let (arrived, mut state) = (Instant::now(), self.lock());
+        let arrived = Instant::now();
+        let mut state = self.lock();
         state.last_received = Some(arrived);
         state.clock = frames.clock_ms.map(|reading_ms| PeerClock { reading_ms, arrived }.or_tighter(state.clock));
         for frame in frames.frames {
@@ -264,7 +265,8 @@ impl PeerConnection {
 
     /// The addresses to dial in turn: the direct ones, then the advertised and the configured one.
     fn candidates(&self) -> Vec<String> {
-        let (mut candidates, named) = (self.reports.direct_addresses.of(&self.name), self.addresses.lock());
+        let mut candidates = self.reports.direct_addresses.of(&self.name);
+        let named = self.addresses.lock();
         candidates.retain(|direct| !named.contains(direct));
         candidates.extend(named.iter().cloned());
         candidates
@@ -288,7 +290,8 @@ impl PeerConnection {
         let mut attempt = 0;
         // The cause last logged for each address, so that a failure that repeats is logged once.
         let mut logged = BTreeMap::<String, String>::new();
-        let (mut known, mut next) = (Vec::new(), None::<String>);
+        let mut known = Vec::new();
+        let mut next = None::<String>;
         loop {
             let candidates = self.candidates();
             let position = |next: String| candidates.iter().position(|address| *address == next);
@@ -367,7 +370,8 @@ impl PeerConnection {
 
     /// Receives responses and sends pings. Returns why the connection ended.
     async fn exchange(&self, queue: &mpsc::Sender<Frame>, mut incoming: tonic::Streaming<Frames>) -> String {
-        let (mut last_received, mut last_ping) = (Instant::now(), Instant::now());
+        let mut last_received = Instant::now();
+        let mut last_ping = Instant::now();
         let mut cluster_changes = self.identity.watch_cluster();
         let mut ticks = tokio::time::interval(PING_INTERVAL);
         let mut round_trip = RoundTrip::new(self.timings);
@@ -420,8 +424,8 @@ impl PeerConnection {
             self.identity.set_rejection(Some(reason.clone()));
             return Err(reason);
         }
-        let (hello, report) =
-            (Hello::decode(frame.payload.clone()), PeerReport::decode(&frame.report).ok_or(malformed)?);
+        let hello = Hello::decode(frame.payload.clone());
+        let report = PeerReport::decode(&frame.report).ok_or(malformed)?;
         // Even a refusal may show that the cluster was recovered without this node.
         hello.iter().for_each(|hello| self.identity.observe_incarnation(hello));
         let is_refused = frame.kind() != Kind::Hello || frame.failure() != Failure::None;

@@ -33,7 +33,9 @@ pub struct PeerPool {
 
 impl PeerPool {
     pub fn new(reports: &Arc<Reports>, net: &Arc<dyn Net>, tasks: &CriticalTasks, timings: Timings) -> Self {
-        let (reports, net, tasks) = (reports.clone(), net.clone(), tasks.clone());
+        let reports = reports.clone();
+        let net = net.clone();
+        let tasks = tasks.clone();
         Self { reports, net, tasks, timings, connections: RwLock::default() }
     }
 

@@ -55,7 +55,8 @@ impl Codec<pb::AccountPayload> for AccountPayload {
         let account = AccountId::from_proto(payload.account, what)?;
         // Accept only this account's records, which also rules out nested payloads.
         let records = records_from_proto(&payload.records, |key| key.belongs_to() == Some(&account))?;
-        let (from, shard) = (Codec::from_proto(payload.from, what)?, Codec::from_proto(payload.shard, what)?);
+        let from = Codec::from_proto(payload.from, what)?;
+        let shard = Codec::from_proto(payload.shard, what)?;
         Ok(Self { account, from, shard, home_epoch, time_ms, idle_ms, records })
     }
 }

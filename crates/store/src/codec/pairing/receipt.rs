@@ -8,14 +8,15 @@ use crate::proto as pb;
 
 impl Codec<pb::Receipt> for Receipt {
     fn to_proto(&self) -> pb::Receipt {
-        let (sessions_before, sessions_after) = (self.sessions_before.to_proto(), self.sessions_after.to_proto());
+        let sessions_before = self.sessions_before.to_proto();
+        let sessions_after = self.sessions_after.to_proto();
         pb::Receipt { sessions_before, sessions_after, ..without_sessions(self) }
     }
 
     fn from_proto(receipt: pb::Receipt, what: &'static str) -> Decoded<Self> {
         let pb::Receipt { seq, version_before, version_after, log_index, .. } = receipt;
-        let (session, digest_after) =
-            (Codec::from_proto(receipt.session, what)?, Codec::from_proto(receipt.digest_after, what)?);
+        let session = Codec::from_proto(receipt.session, what)?;
+        let digest_after = Codec::from_proto(receipt.digest_after, what)?;
         let replaced = receipt.replaced_position.map(|position| usize::try_from(position).unwrap_or(usize::MAX));
         let has_lists = !receipt.sessions_before.is_empty() || !receipt.sessions_after.is_empty();
         let (sessions_before, sessions_after) = match receipt.packed_before.as_deref().map(<[u8]>::as_chunks) {
@@ -64,6 +65,7 @@ fn sessions_after(before: &[SessionId], replaced: Option<usize>, new: SessionId)
 
 fn without_sessions(receipt: &Receipt) -> pb::Receipt {
     let Receipt { seq, version_before, version_after, log_index, .. } = *receipt;
-    let (session, digest_after) = (receipt.session.to_proto(), receipt.digest_after.to_proto());
+    let session = receipt.session.to_proto();
+    let digest_after = receipt.digest_after.to_proto();
     pb::Receipt { session, seq, version_before, version_after, digest_after, log_index, ..pb::Receipt::default() }
 }

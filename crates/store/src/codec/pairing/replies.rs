@@ -36,7 +36,9 @@ impl Codec<pb::TicketReplies> for TicketReplies {
 
 fn read_reply(bytes: &[u8; REPLY_BYTES]) -> InlineReply {
     let mut rest = bytes.as_slice();
-    let (request, command_hash) = (RequestId(rest.get_u128().to_be_bytes()), rest.get_u128().to_be_bytes());
-    let (log_index, shard) = (rest.get_u64(), rest.get_u32());
+    let request = RequestId(rest.get_u128().to_be_bytes());
+    let command_hash = rest.get_u128().to_be_bytes();
+    let log_index = rest.get_u64();
+    let shard = rest.get_u32();
     InlineReply { request, command_hash, log_index, shard: (shard != OWN_SHARD).then_some(ShardId(shard)) }
 }

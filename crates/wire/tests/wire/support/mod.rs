@@ -27,7 +27,8 @@ pub fn expires_in(seconds: i64) -> impl Fn(&mut CertificateParams) + Copy {
 
 impl Authority {
     pub fn new(name: &str) -> Self {
-        let (params, pair) = (authority_params(name), KeyPair::generate().unwrap());
+        let params = authority_params(name);
+        let pair = KeyPair::generate().unwrap();
         let pem = params.self_signed(&pair).unwrap().pem();
         Self { issuer: Issuer::new(params.clone(), pair), params, pem }
     }
@@ -40,7 +41,8 @@ impl Authority {
     }
 
     pub fn intermediate(&self, change: impl FnOnce(&mut CertificateParams)) -> Self {
-        let (mut params, pair) = (authority_params("intermediate"), KeyPair::generate().unwrap());
+        let mut params = authority_params("intermediate");
+        let pair = KeyPair::generate().unwrap();
         change(&mut params);
         let pem = params.signed_by(&pair, &self.issuer).unwrap().pem();
         Self { issuer: Issuer::new(params.clone(), pair), params, pem }

@@ -45,7 +45,8 @@ pub fn check(
             Outcome::Throttled(_) | Outcome::Unknown => Ok(()),
         };
         let detail = format!("{} got {:?} for {:?}, but {}", op.client, op.outcome, op.op, result.err()?);
-        let (account, at_us) = (op.account.map(str::to_owned), Some(op.done_us));
+        let account = op.account.map(str::to_owned);
+        let at_us = Some(op.done_us);
         Some(Violation { account, at_us, events: vec![op.id], ..Violation::new(RULE, detail) })
     };
     // Gateways answer these from their own state, which has its own checkers.

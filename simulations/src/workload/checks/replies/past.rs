@@ -78,7 +78,8 @@ impl<'a> Past<'a> {
 
     /// Times are those of simulation steps, so a state counts as current in the steps in which it begins and ends.
     pub fn states(&self, subject: &Subject, op: Span, when: When) -> Vec<Option<&'a State>> {
-        let (mut states, mut until_us) = (Vec::new(), u64::MAX);
+        let mut states = Vec::new();
+        let mut until_us = u64::MAX;
         for (began_us, model) in self.incarnations.iter().rev() {
             let versions = model.history(subject).iter().rev().map(|it| (it.since.at_us, Some(&it.state)));
             for (from_us, state) in versions.chain([(*began_us, None)]) {

@@ -99,7 +99,8 @@ mod tests {
     }
 
     fn validate(session: &str) -> Operation {
-        let (account, level) = ("a".into(), crate::history::Level::Linearizable);
+        let account = "a".into();
+        let level = crate::history::Level::Linearizable;
         Operation::Validate { account, session: session.into(), level, token: None }
     }
 

@@ -32,7 +32,8 @@ mod tests {
 
     #[test]
     fn only_queues_may_refuse_calls_of_existing_sessions() {
-        let (account, session) = (|| "a".to_owned(), || "s3".to_owned());
+        let account = || "a".to_owned();
+        let session = || "s3".to_owned();
         let calls = [
             Operation::Validate { account: account(), session: session(), level: Default::default(), token: None },
             Operation::Renew { account: account(), session: session() },

@@ -69,7 +69,8 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
 
 /// For each step, its first refusal, or `None` if an attempt may have had an effect.
 fn refused_steps<'t>(timeline: &'t Timeline<'t>) -> BTreeMap<Step<'t>, Option<&'t Op<'t>>> {
-    let (duplicating, retired) = (duplicating_periods(timeline), first_retirement(timeline));
+    let duplicating = duplicating_periods(timeline);
+    let retired = first_retirement(timeline);
     let mut steps: BTreeMap<Step<'t>, Option<&'t Op<'t>>> = BTreeMap::new();
     for op in &timeline.operations {
         let done = op.done.unwrap_or(Position::MAX);

@@ -27,7 +27,8 @@ struct Tokens<'t, 'a> {
 }
 
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
-    let (tokens, healthy) = (Tokens::new(timeline), healthy_periods(timeline));
+    let tokens = Tokens::new(timeline);
+    let healthy = healthy_periods(timeline);
     let mut began: BTreeMap<&str, u64> = BTreeMap::new();
     let mut accepted: BTreeMap<(&str, &str), u64> = BTreeMap::new();
     let mut found = Vec::new();
@@ -66,7 +67,8 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
 
 impl<'t, 'a> Tokens<'t, 'a> {
     fn new(timeline: &'t Timeline<'a>) -> Self {
-        let (mut issued, mut retired) = (BTreeMap::new(), BTreeMap::new());
+        let mut issued = BTreeMap::new();
+        let mut retired = BTreeMap::new();
         for op in &timeline.operations {
             match op.op {
                 Operation::Renew { .. } => issued.extend(op.answer().and_then(|a| Some((a.token.as_deref()?, op)))),

@@ -101,7 +101,9 @@ mod tests {
     fn node_rejects_the_token_of_a_rotated_device_key() {
         let mut history = HistoryBuilder::base();
         history.renew("s2");
-        let (account, session, device_key) = ("a".into(), "s2".into(), "k9".into());
+        let account = "a".into();
+        let session = "s2".into();
+        let device_key = "k9".into();
         history.ok(
             "web2",
             Operation::RotateKey { account, session, device_key, request: "r9".into() },
@@ -109,7 +111,9 @@ mod tests {
         );
         history.check("s2", Verdict::Valid, "");
         assert_eq!(findings(check, &history), NONE, "a gateway does not see the rotation");
-        let (account, session, token) = ("a".into(), "s2".into(), Some("t-s2".into()));
+        let account = "a".into();
+        let session = "s2".into();
+        let token = Some("t-s2".into());
         let validate = Operation::Validate { account, session, level: Level::Linearizable, token };
         history.ok("gateway", validate, Answer { verdict: Some(Verdict::Valid), ..Answer::default() });
         assert_eq!(findings(check, &history), ["retired_key_accepted s2"]);

@@ -37,7 +37,8 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
 }
 
 fn check_delivery(timeline: &Timeline<'_>, subscribers: &BTreeMap<&str, Subscriber<'_>>, found: &mut Vec<Violation>) {
-    let (healthy, ends) = (healthy_periods(timeline), timeline.ends());
+    let healthy = healthy_periods(timeline);
+    let ends = timeline.ends();
     for (name, subscriber) in subscribers {
         let began_us = subscriber.waits.first().map_or(0, |(from_us, _)| *from_us);
         for (session, (reported_by, at_us)) in &ends {
@@ -72,7 +73,8 @@ impl<'t> Subscriber<'t> {
                 false => Some("twice"),
             };
             if let Some(how) = how {
-                let (session, at) = (&tombstone.session, tombstone.log_index);
+                let session = &tombstone.session;
+                let at = tombstone.log_index;
                 let text = format!(
                     "{} received the revocation of {session} {how}, at log index {at} after {latest}",
                     op.client

@@ -13,7 +13,8 @@ const REFUSED_WITHIN_US: u64 = 30_000_000;
 
 /// Reports gateways that still accept a session long after it ended, in a fault-free period.
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
-    let (healthy, ends) = (healthy_periods(timeline), timeline.ends());
+    let healthy = healthy_periods(timeline);
+    let ends = timeline.ends();
     let mut found = Vec::new();
     for op in &timeline.operations {
         let (Operation::Check { session, .. }, Some(answer)) = (op.op, op.answer()) else { continue };

@@ -75,7 +75,9 @@ mod tests {
     }
 
     fn present(history: &mut HistoryBuilder, token: &str, verdict: Verdict, problem: &str) {
-        let (account, session, level) = ("a".into(), "s2".into(), Level::Linearizable);
+        let account = "a".into();
+        let session = "s2".into();
+        let level = Level::Linearizable;
         let op = Operation::Validate { account, session, level, token: Some(token.into()) };
         let problem = Some(problem.to_owned()).filter(|problem| !problem.is_empty());
         history.ok("gateway", op, Answer { verdict: Some(verdict), problem, ..Answer::default() });
@@ -105,7 +107,9 @@ mod tests {
         renew(&mut history, "t1");
         history.rotate_region_key("k", true);
         present(&mut history, "t1", Verdict::Stale, "TOKEN_KEY");
-        let (account, session, device_key) = ("a".into(), "s2".into(), "k9".into());
+        let account = "a".into();
+        let session = "s2".into();
+        let device_key = "k9".into();
         let rotate = Operation::RotateKey { account, session, device_key, request: "r9".into() };
         history.ok("web2", rotate, Answer::default());
         present(&mut history, "t1", Verdict::Stale, "TOKEN_ROTATED");

@@ -18,7 +18,8 @@ const SLACK_US: u64 = 1_000_000;
 const OUTAGE_STEP_US: u64 = 5_000_000;
 
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
-    let (mut found, outages) = (Vec::new(), outages::periods(timeline));
+    let mut found = Vec::new();
+    let outages = outages::periods(timeline);
     for (companion, handoff) in handoffs(timeline) {
         let Some((begin, _)) = handoff.begins.first() else { continue };
         let blames = handoff.statuses.iter().filter(|(_, status)| status.state == HandoffState::Transferring);
@@ -136,7 +137,9 @@ mod tests {
         for (silent_s, attempt, is_excused) in [(1, 1, false), (3, 1, false), (8, 2, false), (8, 1, true)] {
             let mut history = HistoryBuilder::with_handoff();
             let limits = HandoffLimits { stall_ms: 6_000, ..HandoffLimits::default() };
-            let (account, session, companion) = ("a".to_owned(), "s2".to_owned(), "s2".to_owned());
+            let account = "a".to_owned();
+            let session = "s2".to_owned();
+            let companion = "s2".to_owned();
             let begin = Operation::BeginHandoff {
                 account: account.clone(),
                 session: "s1".into(),

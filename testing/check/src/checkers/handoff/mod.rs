@@ -66,7 +66,8 @@ mod testing {
     /// Calls about the handoff from `s1` to `s2`, which has the default limits. Shard time is the history's time.
     impl HistoryBuilder {
         pub(super) fn with_handoff() -> Self {
-            let (mut history, limits) = (Self::base(), HandoffLimits::default());
+            let mut history = Self::base();
+            let limits = HandoffLimits::default();
             let begin =
                 Operation::BeginHandoff { account: "a".into(), session: "s1".into(), companion: "s2".into(), limits };
             history.show_handoff(begin, None);
@@ -77,7 +78,9 @@ mod testing {
         pub(super) fn heartbeats(&mut self, sessions: &[&str], seconds: u64) {
             for _ in 0..seconds / 10 {
                 for session in sessions {
-                    let (account, session, companion) = ("a".into(), (*session).into(), "s2".into());
+                    let account = "a".into();
+                    let session = (*session).into();
+                    let companion = "s2".into();
                     self.show_handoff(Operation::HandoffHeartbeat { account, session, companion, attempt: 1 }, None);
                 }
                 self.advance(10 * SECOND_US);

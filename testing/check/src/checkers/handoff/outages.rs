@@ -19,7 +19,8 @@ const TRANSIT_MAX_US: u64 = 3_000_000;
 const DELAYING_FAULTS: [&str; 4] = ["pause", "partition", "one_way_partition", "message_delay"];
 
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
-    let (mut found, periods) = (Vec::new(), periods(timeline));
+    let mut found = Vec::new();
+    let periods = periods(timeline);
     // A status that arrives earlier may have been sent before the outage.
     let is_in_outage = |at_us: u64| {
         periods.iter().any(|(from, until)| (from + transit_max_us(timeline, *from, at_us)..*until).contains(&at_us))

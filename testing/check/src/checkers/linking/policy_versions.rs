@@ -39,7 +39,8 @@ fn was_rolled_out(views: &[LinkingView<'_>], version: u64) -> bool {
 
 fn check_tickets<'t>(timeline: &'t Timeline<'t>, views: &[LinkingView<'t>], found: &mut Vec<Violation>) {
     for open in first_opens(timeline, views) {
-        let (ticket, version) = (open.ticket, open.policy_version);
+        let ticket = open.ticket;
+        let version = open.policy_version;
         let active = open.view.map_or(0, |view| view.state.active);
         // A node's note can follow the change by a moment, so a rollback counts until just after the reply.
         let until_us = open.op.done_us + NOTE_DELAY_US;

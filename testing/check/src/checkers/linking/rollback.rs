@@ -17,7 +17,9 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
             timeline.judge(NAME);
         }
         if let Some(view) = open.view.filter(|view| view.state.is_rolled_back(open.policy_version)) {
-            let (node, ticket, version) = (view.node, open.ticket, open.policy_version);
+            let node = view.node;
+            let ticket = open.ticket;
+            let version = open.policy_version;
             let text =
                 format!("{node} opened ticket {ticket} with policy {version} after it had learned of the rollback");
             found.push(Violation::new(NAME, node, text, [open.op.id]));

@@ -22,7 +22,8 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let is_due = |at_us: u64| at_us.max(period.from_us) + SPREAD_US <= timeline.end_us;
     // A disaster recovery may undo a change.
     let is_lasting = |since: Position| timeline.judges(NAME, timeline.has_recovery(since, Position::MAX));
-    let (views, forgotten) = (linking_views(timeline), LinkingState::default());
+    let views = linking_views(timeline);
+    let forgotten = LinkingState::default();
     // A process without a note holds the initial state.
     let latest: BTreeMap<&str, &LinkingState> = views
         .iter()

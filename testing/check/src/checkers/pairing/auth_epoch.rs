@@ -63,7 +63,8 @@ fn epoch_changes<'a>(timeline: &'a Timeline<'_>) -> Vec<EpochChange<'a>> {
 
 /// The position of each ticket's last scan reply. Omits tickets with a scan that may still be in flight.
 fn last_scans<'a>(timeline: &'a Timeline<'_>) -> BTreeMap<&'a str, Position> {
-    let (mut answered, mut open): (BTreeMap<&str, Position>, BTreeSet<&str>) = (BTreeMap::new(), BTreeSet::new());
+    let mut answered: BTreeMap<&str, Position> = BTreeMap::new();
+    let mut open: BTreeSet<&str> = BTreeSet::new();
     for op in timeline.operations.iter().filter(|op| !op.is_refused()) {
         let Operation::Scan { ticket, .. } = op.op else { continue };
         match op.answer().and(op.done) {

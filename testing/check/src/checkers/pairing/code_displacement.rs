@@ -17,7 +17,8 @@ pub const NAME: &str = "code_displaced";
 pub const CODE_HOLDS_US: u64 = 60_000_000;
 
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
-    let (retired, arrivals) = (first_retirement(timeline), code_limit::first_mismatches(timeline));
+    let retired = first_retirement(timeline);
+    let arrivals = code_limit::first_mismatches(timeline);
     let is_move = |op: &Op<'_>| matches!(op.op, Operation::MoveHome { .. }) && !op.is_refused();
     let mut found = Vec::new();
     for op in &timeline.operations {
@@ -52,7 +53,9 @@ mod tests {
     }
 
     fn typed(ticket: Option<&str>, request: &str) -> Operation {
-        let (wrong, ticket, request) = (ticket.is_none(), ticket.map(str::to_owned), Some(request.into()));
+        let wrong = ticket.is_none();
+        let ticket = ticket.map(str::to_owned);
+        let request = Some(request.into());
         Operation::ScanCode { account: "a".into(), wrong, request, ticket }
     }
 

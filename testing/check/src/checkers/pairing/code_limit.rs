@@ -72,7 +72,8 @@ fn tickets<'t>(timeline: &'t Timeline<'_>) -> Vec<CodeTicket<'t>> {
         if let Some((ticket, done)) = decided_ticket(op).zip(op.done) {
             decided.entry(ticket).or_insert(done);
         } else if let (Operation::OpenCode { device_key, account }, false) = (op.op, op.is_refused()) {
-            let (id, from) = (op.answer().and_then(|answer| answer.ticket.as_deref()), first_call(timeline, op));
+            let id = op.answer().and_then(|answer| answer.ticket.as_deref());
+            let from = first_call(timeline, op);
             let new = CodeTicket { account, id, from, until: Position::MAX, mismatches: Vec::new() };
             by_key.entry((device_key.as_str(), id)).or_insert(new);
         }

@@ -18,7 +18,8 @@ pub const NAME: &str = "outcome_not_delivered";
 pub const DELIVERED_WITHIN_US: u64 = 15_000_000;
 
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
-    let (healthy, decided) = (healthy_periods(timeline), decisions(timeline));
+    let healthy = healthy_periods(timeline);
+    let decided = decisions(timeline);
     // Per fault-free period, ticket and companion: since when it has been waiting.
     let mut waiting = BTreeMap::new();
     let mut found = Vec::new();

@@ -55,7 +55,8 @@ fn one_live_session_per_key(timeline: &Timeline<'_>, found: &mut Vec<Violation>)
     for ((account, key), mut sessions) in by_key {
         sessions.sort_by_key(|session| timeline.origins[session].acknowledged);
         for pair in sessions.windows(2) {
-            let (old, new) = (&timeline.origins[pair[0]], &timeline.origins[pair[1]]);
+            let old = &timeline.origins[pair[0]];
+            let new = &timeline.origins[pair[1]];
             // The key is free only if a call that ends the old session or rotates its key came first.
             let freed_from = timeline.named_from(account, pair[0]).min(rotated_from(timeline, account, pair[0]));
             if freed_from > new.acknowledged {
@@ -154,7 +155,9 @@ mod tests {
     #[test]
     fn key_may_relink_after_rotation() {
         let mut history = HistoryBuilder::base();
-        let (account, session, request) = ("a".into(), "s3".into(), "r8".into());
+        let account = "a".into();
+        let session = "s3".into();
+        let request = "r8".into();
         let op = Operation::RotateKey { account, session, device_key: "k9".into(), request };
         history.ok("web3", op, Answer::default());
         history.link_s4("k3");
@@ -164,7 +167,9 @@ mod tests {
     #[test]
     fn unanswered_replace_primary_explains_one_session() {
         let mut history = HistoryBuilder::base();
-        let (account, device_key, request) = ("a".into(), "k9".into(), "r9".into());
+        let account = "a".into();
+        let device_key = "k9".into();
+        let request = "r9".into();
         let op = Operation::ReplacePrimary { account, device_key, keep_companions: true, request, ends: None };
         history.call("operator", op);
         history.list(4, &["s2", "s3", "s4"]);

@@ -21,7 +21,9 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
             && timeline.judges(NAME, wait.is_excused(timeline))
             && let Some(newer) = wait.newer.filter(|newer| wait.outlasts(timeline, newer.done_us, AGE_MAX_US))
         {
-            let (client, version, age_ms) = (wait.op.client, wait.version, (wait.op.done_us - newer.done_us) / 1_000);
+            let client = wait.op.client;
+            let version = wait.version;
+            let age_ms = (wait.op.done_us - newer.done_us) / 1_000;
             let text = format!("{client} was told that version {version} is current, {age_ms} ms after a later one");
             found.push(Violation::new(NAME, wait.account, text, [newer.id, wait.op.id]));
         }

@@ -196,7 +196,9 @@ mod tests {
     #[test]
     fn replace_primary_does_not_cover_kept_companions() {
         let mut history = HistoryBuilder::base();
-        let (account, device_key, request) = ("a".into(), "k9".into(), "r9".into());
+        let account = "a".into();
+        let device_key = "k9".into();
+        let request = "r9".into();
         let op = Operation::ReplacePrimary { account, device_key, keep_companions: true, request, ends: None };
         history.unanswered("operator", op);
         history.list(4, &["s3", "s4"]);

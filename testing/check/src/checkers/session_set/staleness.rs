@@ -78,7 +78,9 @@ mod tests {
 
     fn read(history: &mut HistoryBuilder, (version, log_index): (u64, u64), age_ms: u64) {
         let op = Operation::Validate { account: "a".into(), session: "s1".into(), level: Level::Local, token: None };
-        let (set_version, log_index, age_ms) = (Some(version), Some(log_index), Some(age_ms));
+        let set_version = Some(version);
+        let log_index = Some(log_index);
+        let age_ms = Some(age_ms);
         history.ok("gateway", op, Answer { set_version, shard: Some(200), log_index, age_ms, ..Answer::default() });
     }
 

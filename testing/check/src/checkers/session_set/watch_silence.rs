@@ -20,7 +20,9 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
         let Some(newer) = wait.newer else { continue };
         let from_us = newer.done_us.max(wait.op.called_us);
         if timeline.judges(NAME, wait.is_excused(timeline)) && wait.outlasts(timeline, from_us, SILENCE_MAX_US) {
-            let (client, version, silent_ms) = (wait.op.client, wait.version, (wait.op.done_us - from_us) / 1_000);
+            let client = wait.op.client;
+            let version = wait.version;
+            let silent_ms = (wait.op.done_us - from_us) / 1_000;
             let text =
                 format!("{client} heard nothing for {silent_ms} ms, although its version {version} was outdated");
             found.push(Violation::new(NAME, wait.account, text, [newer.id, wait.op.id]));

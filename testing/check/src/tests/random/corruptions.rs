@@ -114,7 +114,8 @@ fn drop_sibling(timeline: &Timeline<'_>, op: &Op<'_>, outcome: &mut Outcome) {
 
 fn in_receipt(timeline: &Timeline<'_>, op: &Op<'_>) -> Option<String> {
     let Operation::Approve { .. } = op.op else { return None };
-    let (reported, done) = (op.answer()?, op.done?);
+    let reported = op.answer()?;
+    let done = op.done?;
     let is_safe = |session: &String| {
         let origin = timeline.origins.get(session.as_str());
         Some(session) != reported.session.as_ref()
@@ -197,7 +198,8 @@ fn forge(_: &Timeline<'_>, op: &Op<'_>, outcome: &mut Outcome) {
     let Operation::Validate { session, .. } = op.op else { panic!("expected a validate operation") };
     let answer = answer(outcome);
     let set_version = answer.set_version.unwrap_or_default();
-    let (reason, command) = ("SELF_LOGOUT".into(), "forged".into());
+    let reason = "SELF_LOGOUT".into();
+    let command = "forged".into();
     answer.tombstones = vec![Tombstone { session: session.clone(), reason, command, log_index: 1, set_version }];
     answer.verdict = Some(Verdict::SignedOut);
 }
@@ -302,7 +304,8 @@ fn has_watched_sibling(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
 }
 
 fn watched_sibling(timeline: &Timeline<'_>, op: &Op<'_>) -> Option<String> {
-    let (account, done) = (op.account?, op.done?);
+    let account = op.account?;
+    let done = op.done?;
     let is_match =
         |session: &str| timeline.origins[session].account == account && must_be_live(timeline, session, op.call, done);
     timeline.origins.keys().find(|session| is_match(session)).map(|session| (*session).to_owned())
@@ -313,7 +316,9 @@ fn end_watched_sibling(timeline: &Timeline<'_>, op: &Op<'_>, outcome: &mut Outco
     let Some(WatchEvent::Change { set_version, ended, .. }) = answer(outcome).told.first_mut() else {
         panic!("expected a change event")
     };
-    let (reason, command, log_index) = ("SELF_LOGOUT".into(), "forged".into(), 1);
+    let reason = "SELF_LOGOUT".into();
+    let command = "forged".into();
+    let log_index = 1;
     ended.push(Tombstone { session, reason, command, log_index, set_version: *set_version });
 }
 

@@ -151,7 +151,8 @@ impl Generator {
                 Operation::UnlinkOthers { keep: known.primary()?, account, request, set_version }
             }
             86..89 => {
-                let (device_key, keep_companions) = (format!("k-{request}"), self.rng.random_bool(0.7));
+                let device_key = format!("k-{request}");
+                let keep_companions = self.rng.random_bool(0.7);
                 Operation::ReplacePrimary { account, device_key, keep_companions, request, ends: None }
             }
             89..93 => Operation::RotateKey { account, session: one?, device_key: format!("k-{request}"), request },
@@ -258,7 +259,8 @@ impl Generator {
             let known = &self.model.accounts[&name];
             let sessions: Vec<String> = known.ids().into_iter().chain(known.ended.keys().cloned()).collect();
             let validate = |session| {
-                let (account, level) = (name.clone(), Level::Linearizable);
+                let account = name.clone();
+                let level = Level::Linearizable;
                 Operation::Validate { account, session, level, token: None }
             };
             let mut ops: Vec<Operation> = sessions.into_iter().map(validate).collect();
@@ -296,7 +298,8 @@ impl Generator {
         for account in accounts {
             for session in self.model.accounts[*account].ids() {
                 let renew = Operation::Renew { account: (*account).into(), session: session.clone() };
-                let (token, key) = (Some(format!("token of {session}")), Some("k".to_owned()));
+                let token = Some(format!("token of {session}"));
+                let key = Some("k".to_owned());
                 self.record_ok(&session, renew, Answer { token, key, ..Answer::default() });
                 let valid = Answer { verdict: Some(Verdict::Valid), ..Answer::default() };
                 (0..2).for_each(|_| self.record_ok("edge", check_op(account, &session), valid.clone()));

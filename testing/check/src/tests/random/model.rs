@@ -89,7 +89,8 @@ impl Account {
 
     fn add(&mut self, name: &str, key: &str, is_primary: bool) -> SetMember {
         self.next_seq += 1;
-        let (id, seq) = (format!("{name}{}", self.next_seq), self.next_seq);
+        let id = format!("{name}{}", self.next_seq);
+        let seq = self.next_seq;
         self.live.push(LiveSession { id: id.clone(), seq, key: key.into(), is_primary });
         SetMember { id, seq: Some(seq) }
     }
@@ -171,7 +172,8 @@ impl Model {
     }
 
     fn command(&mut self, op: &Operation) -> Outcome {
-        let (log_index, request) = (self.log_index, op.request().unwrap());
+        let log_index = self.log_index;
+        let request = op.request().unwrap();
         let account = op.account().and_then(|id| self.accounts.get_mut(id));
         let Some(account) = account.filter(|account| account.version > 0 && !account.is_deleted) else {
             return refused("ACCOUNT_NOT_FOUND");
@@ -368,7 +370,8 @@ impl Model {
         let command = format!("link of {request}");
         account.change(vec![new.clone()], &leave, ("REPLACED_BY_LINK", &command, self.log_index));
         let sessions = account.ids().into_iter().map(|id| SetMember { id, seq: None }).collect();
-        let (session, set_version) = (Some(new.id), Some(account.version));
+        let session = Some(new.id);
+        let set_version = Some(account.version);
         let answer = Answer { session, seq: new.seq, sessions: Some(sessions), set_version, ..Answer::default() };
         ticket.replaced = replaces.cloned();
         ticket.state = TicketState::Linked;

@@ -31,7 +31,9 @@ fn valid_histories_pass() {
 
 #[test]
 fn generated_histories_are_not_trivial() {
-    let (mut links, mut refused, mut unknown) = (0, 0, 0);
+    let mut links = 0;
+    let mut refused = 0;
+    let mut unknown = 0;
     for seed in 0..100 {
         let report = check_history(&history(seed, 700, &ACCOUNTS));
         links += report.links_completed;
@@ -57,7 +59,8 @@ fn every_corruption_is_detected() {
             *bare += u64::from(!check_history(&without_versions(&changed)).is_clean());
         }
     }
-    let (mut all, mut bare) = (0, 0);
+    let mut all = 0;
+    let mut bare = 0;
     println!("{:<46} {:>6} {:>6} {:>17}", "change", "made", "found", "without versions");
     for (name, (made, found, without)) in &table {
         println!("{name:<46} {made:>6} {found:>6} {without:>17}");

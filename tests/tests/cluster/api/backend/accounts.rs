@@ -40,7 +40,8 @@ async fn backend_manages_sessions_within_its_role() {
 }
 
 async fn each_call_changes_the_account_and_yields_its_event(app: &App) {
-    let (backend, account) = (&app.backends[0], "auth0|é");
+    let backend = &app.backends[0];
+    let account = "auth0|é";
     let (phone, [first, second, third]) = app.account(account).await;
     let change = json!({ "account": account, "reason": "password_changed" });
     let with = |key: &str, value: Value| json!({ "account": account, "reason": "password_changed", key: value });
@@ -97,12 +98,14 @@ async fn each_call_changes_the_account_and_yields_its_event(app: &App) {
 }
 
 async fn wait_for_next_primary_ms(app: &App, old: &LinkedDevice) -> u64 {
-    let (new, info) = (app.users.new_device(), device_info("phone"));
+    let new = app.users.new_device();
+    let info = device_info("phone");
     app.client.start_recovery(&new, &old.account, &info, false, app.users.request_id()).await.unwrap().ready_in_ms
 }
 
 async fn companions_end_without_waiving_the_wait_for_a_stolen_primary(app: &App) {
-    let (backend, (phone, [companion])) = (&app.backends[0], app.account("stolen").await);
+    let backend = &app.backends[0];
+    let (phone, [companion]) = app.account("stolen").await;
     let session = phone.session.to_string();
     let stolen = json!({ "account": "stolen", "reason": "theft", "session": session, "compromised": true });
     assert_eq!(backend.ok("sign-out", stolen).await, ended(&[phone.session]));
@@ -157,7 +160,8 @@ async fn grpc_shares_the_port(app: &App) {
 }
 
 async fn incident_holds_back_bulk_sign_outs(app: &App) {
-    let (backend, (phone, [companion])) = (&app.backends[1], app.account("frozen").await);
+    let backend = &app.backends[1];
+    let (phone, [companion]) = app.account("frozen").await;
     let request_id = || raw(app.users.request_id().as_bytes());
     let open = OpenIncidentRequest { request_id: request_id(), message: "Links fail".into(), ..Default::default() };
     let id = app.operator.open_incident(open).await.unwrap().incident.unwrap().id;
@@ -184,8 +188,8 @@ async fn incident_holds_back_bulk_sign_outs(app: &App) {
 }
 
 async fn each_name_has_its_own_limit(app: &App) {
-    let (job, change) =
-        (Backend { key: OTHER_KEY.into(), ..app.backends[0].clone() }, json!({ "account": "later", "reason": "loop" }));
+    let job = Backend { key: OTHER_KEY.into(), ..app.backends[0].clone() };
+    let change = json!({ "account": "later", "reason": "loop" });
     for _ in 0..CHANGES_PER_DAY {
         job.ok("unlock", change.clone()).await;
     }

@@ -43,10 +43,12 @@ async fn dev_adds_no_new_keys_to_the_files_of_an_earlier_release() {
 }
 
 async fn use_backend_and_webhook(data: &Path) {
-    let (receiver, dir) = (Receiver::start().await, temp_dir());
+    let receiver = Receiver::start().await;
+    let dir = temp_dir();
     let mut command = kindred().unwrap();
     command.env("KINDRED_BACKEND_KEY", format!("{KEY}\n")).env("KINDRED_BACKEND_URL", "http://127.0.0.1:1");
-    let (webhook, data) = (receiver.url.clone() + "/live", data.to_str().unwrap());
+    let webhook = receiver.url.clone() + "/live";
+    let data = data.to_str().unwrap();
     let flags = ["--port=0", "--reuse-deleted-ids", "--recovery-wait=0s", "--webhook", &webhook, "--data", data];
     let dev = DevCluster::start_as(command, &flags).await.unwrap();
     assert_eq!(dev.info["backend"]["key"], KEY);
@@ -56,7 +58,8 @@ async fn use_backend_and_webhook(data: &Path) {
         phone.current_dir(&dir).args(["phone", "--output", "json", "--keys", keys, "register", "ann"]);
         json_output(&phone.output().unwrap())["session"].clone()
     };
-    let (session, change) = (register("first.json"), json!({ "account": "ann", "reason": "left" }));
+    let session = register("first.json");
+    let change = json!({ "account": "ann", "reason": "left" });
 
     let public = Backend { url: dev.info["url"].as_str().unwrap().to_owned(), ..backend.clone() };
     assert!(public.send("delete-account", &change).await.status().is_client_error());

@@ -111,7 +111,8 @@ impl App {
 
     /// Like [`Self::start`], with more environment variables for each node.
     async fn start_with(retention: &str, webhooks: &[(&str, String)], variables: &[(&str, String)]) -> Self {
-        let (files, ports) = (temp_dir(), free_ports(3).unwrap());
+        let files = temp_dir();
+        let ports = free_ports(3).unwrap();
         let [keys, secrets] = ["keys", "secrets"].map(|name| files.path().join(name).display().to_string());
         std::fs::write(&keys, format!("\u{feff}# saved on Windows\r\napp {KEY}\r\njob {OTHER_KEY}\r\n")).unwrap();
         std::fs::write(&secrets, SECRETS.join("\n")).unwrap();
@@ -136,7 +137,8 @@ impl App {
         let ca = std::fs::read(cluster.tls_dir().join("ca.pem")).unwrap();
         let scheme = |index| if index == PLAINTEXT_NODE { "http" } else { "https" };
         let backends = (0..3).map(|at| Backend::new(&format!("{}://127.0.0.1:{}", scheme(at), ports[at]), KEY, &ca));
-        let (client, operator) = (cluster.client(&[0, 1, 2]).unwrap(), client_as(&cluster, "operator"));
+        let client = cluster.client(&[0, 1, 2]).unwrap();
+        let operator = client_as(&cluster, "operator");
         let users = TestUsers::new(&client).await.unwrap();
         Self { backends: backends.collect(), cluster, client, operator, users, _files: files }
     }

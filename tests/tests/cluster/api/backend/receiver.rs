@@ -37,7 +37,8 @@ impl Receiver {
             all.lock().push((uri, headers, body));
             (status, [("location", "/elsewhere")]).into_response()
         };
-        let (listener, deliveries) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Deliveries::default());
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let deliveries = Deliveries::default();
         let url = format!("{}://{}", if tls.is_some() { "https" } else { "http" }, listener.local_addr().unwrap());
         let routes = axum::Router::new().fallback(receive).with_state(deliveries.clone());
         tokio::spawn(async move {
@@ -80,7 +81,8 @@ async fn serve(tcp: TcpStream, tls: Option<TlsAcceptor>, routes: axum::Router) -
         Some(tls) => Stream::new(tls.accept(tcp).await?),
         None => Stream::new(tcp),
     };
-    let (io, service) = (TokioIo::new(stream), TowerToHyperService::new(routes));
+    let io = TokioIo::new(stream);
+    let service = TowerToHyperService::new(routes);
     let connection = hyper::server::conn::http1::Builder::new().serve_connection(io, service);
     connection.await.map_err(std::io::Error::other)
 }

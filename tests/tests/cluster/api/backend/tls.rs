@@ -21,7 +21,8 @@ struct Identity {
 
 impl Identity {
     fn new(ca_name: &str, is_ca: IsCa) -> Self {
-        let (ca_key, key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
+        let ca_key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate().unwrap();
         let mut authority = CertificateParams::default();
         authority.distinguished_name.push(DnType::CommonName, ca_name);
         authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -35,7 +36,8 @@ impl Identity {
     async fn receiver(&self) -> Receiver {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let builder = rustls::ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let (chain, key) = (vec![self.certificate.der().clone()], PrivatePkcs8KeyDer::from(self.key.serialize_der()));
+        let chain = vec![self.certificate.der().clone()];
+        let key = PrivatePkcs8KeyDer::from(self.key.serialize_der());
         let config = builder.unwrap().with_no_client_auth().with_single_cert(chain, key.into()).unwrap();
         Receiver::start_with(Some(TlsAcceptor::from(Arc::new(config)))).await
     }

@@ -11,7 +11,8 @@ use crate::support::wait_for;
 #[tokio::test]
 async fn webhooks_survive_broken_neighbours_and_a_leader_kill() {
     run_test(async {
-        let (receiver, closed) = (Receiver::start().await, free_ports(1).unwrap()[0]);
+        let receiver = Receiver::start().await;
+        let closed = free_ports(1).unwrap()[0];
         let dead = format!("http://ann:hush1@127.0.0.1:{closed}/hush2?key=hush3");
         let endpoints =
             [("dead", dead), ("live", receiver.url.clone() + "/live"), ("moved", receiver.url.clone() + "/moved")];

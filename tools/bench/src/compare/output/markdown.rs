@@ -8,7 +8,8 @@ use crate::compare::report::Report;
 use crate::page::list_item;
 
 pub(super) fn render(report: &Report, plot: &str) -> String {
-    let (rounds, store) = (report.sizes.rounds, thousands(report.sizes.store));
+    let rounds = report.sizes.rounds;
+    let store = thousands(report.sizes.store);
     let plot = plot.replace('%', "%25").replace(' ', "%20").replace('(', "%28").replace(')', "%29");
     let mut text = format!(
         "# Benchmark comparison\n\n\

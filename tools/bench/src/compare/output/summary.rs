@@ -8,7 +8,8 @@ use crate::compare::results::{NOT_MEASURED, System, Workload, ratio};
 use crate::page::number;
 
 fn measures(report: &Report) -> [(String, Measure); 12] {
-    let (large, small) = (thousands(report.sizes.large_store), thousands(report.sizes.store));
+    let large = thousands(report.sizes.large_store);
+    let small = thousands(report.sizes.store);
     [
         ("links, 64 in flight", Measure::Rate(Workload::Link)),
         ("coalesced links, 256 in flight", Measure::Rate(Workload::LinkStream)),

@@ -79,7 +79,8 @@ impl Etcd {
 
     /// Waits until all members agree on the leader and the applied index, then directs calls to that leader.
     pub(crate) async fn wait_converged(&mut self) -> anyhow::Result<()> {
-        let (channels, servers) = (&self.channels[0], &mut self.servers);
+        let channels = &self.channels[0];
+        let servers = &mut self.servers;
         self.leader = poll_until("the etcd members to converge", READY_TIMEOUT, async || {
             servers.iter_mut().try_for_each(Server::check)?;
             let mut members = Vec::new();

@@ -58,7 +58,8 @@ impl Postgres {
             for setting in settings.iter().chain(&common_settings(ports[number])) {
                 arguments.extend(["-c".to_owned(), setting.clone()]);
             }
-            let (name, log) = (format!("postgres p{number}"), dir.join(format!("p{number}.log")));
+            let name = format!("postgres p{number}");
+            let log = dir.join(format!("p{number}.log"));
             // SIGQUIT stops the server immediately and, unlike SIGKILL, releases its shared memory.
             Server::start(&name, &bin.join("postgres"), arguments, log, user)
                 .map(|server| server.with_shutdown_signal("QUIT"))
@@ -152,7 +153,8 @@ impl Store for Postgres {
 
     async fn link(&self, worker: usize, write: Write) -> Result<(), String> {
         let Connection { client, link, .. } = self.connection(worker)?;
-        let (account, ticket) = (Table::Account.key(write.account), Table::Link.key(write.link));
+        let account = Table::Account.key(write.account);
+        let ticket = Table::Link.key(write.link);
         let version = i64::try_from(write.version).unwrap_or(i64::MAX);
         let result =
             client.execute(link, &[&account, &version, &Table::Account.record(), &ticket, &Table::Link.record()]).await;
@@ -166,7 +168,8 @@ impl Store for Postgres {
     }
 
     async fn check(&mut self) -> anyhow::Result<()> {
-        let (port, servers) = (self.port, &mut self.servers);
+        let port = self.port;
+        let servers = &mut self.servers;
         poll_until("the PostgreSQL standbys", READY_TIMEOUT, async || {
             servers.iter_mut().try_for_each(Server::check)?;
             let client = connect(port).await?;

@@ -39,7 +39,8 @@ impl Server {
         log: PathBuf,
         user: Option<User>,
     ) -> anyhow::Result<Self> {
-        let (name, program) = (name.to_owned(), program.to_owned());
+        let name = name.to_owned();
+        let program = program.to_owned();
         let mut server =
             Self { name, log, user, program, arguments, environment: Vec::new(), shutdown_signal: None, child: None };
         server.spawn()?;

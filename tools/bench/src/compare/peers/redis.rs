@@ -37,7 +37,8 @@ impl Redis {
         for (number, port) in ports.iter().enumerate() {
             let data = dir.join(format!("r{number}"));
             std::fs::create_dir_all(&data)?;
-            let (port, data) = (port.to_string(), data.display().to_string());
+            let port = port.to_string();
+            let data = data.display().to_string();
             let mut flags = vec!["--port", &port, "--bind", "127.0.0.1", "--dir", &data, "--appendonly", "yes"];
             flags.extend(["--appendfsync", "always", "--save", "", "--repl-diskless-sync-delay", "0"]);
             if number > 0 {
@@ -151,7 +152,8 @@ impl Store for Redis {
     }
 
     async fn check(&mut self) -> anyhow::Result<()> {
-        let (client, servers) = (&self.client, &mut self.servers);
+        let client = &self.client;
+        let servers = &mut self.servers;
         poll_until("the Redis replicas", READY_TIMEOUT, async || {
             servers.iter_mut().try_for_each(Server::check)?;
             let mut connection = client.get_multiplexed_async_connection().await?;

@@ -120,7 +120,8 @@ impl Batch {
     ) -> Result<(), String> {
         let index = self.order[number];
         let mut version = self.versions[index].lock().await;
-        let (account, link) = (self.accounts.start + index, self.first_link + number);
+        let account = self.accounts.start + index;
+        let link = self.first_link + number;
         attempt(Write { account, version: *version, link }).await?;
         *version += 1;
         Ok(())
@@ -152,7 +153,8 @@ impl Peer {
 
     /// Loads records until the store has at least `links` links, and their accounts.
     pub(crate) async fn grow_to(&mut self, links: usize) -> anyhow::Result<()> {
-        let (accounts, links) = (self.accounts.max(links.div_ceil(LINKS_PER_ACCOUNT)), self.links.max(links));
+        let accounts = self.accounts.max(links.div_ceil(LINKS_PER_ACCOUNT));
+        let links = self.links.max(links);
         self.load(Table::Account, self.accounts..accounts, BULK_RECORDS, BULK_IN_FLIGHT).await?;
         self.load(Table::Link, self.links..links, BULK_RECORDS, BULK_IN_FLIGHT).await?;
         (self.accounts, self.links) = (accounts, links);
@@ -218,7 +220,8 @@ mod tests {
     #[tokio::test]
     async fn batch_adds_each_link_once_and_tracks_versions() {
         let batch = Batch::new(10, 40, 30);
-        let (mut versions, mut links) = (BTreeMap::new(), BTreeSet::new());
+        let mut versions = BTreeMap::new();
+        let mut links = BTreeSet::new();
         for number in 0..30 {
             assert!(batch.write(number, async |_| Err("lost".to_owned())).await.is_err());
             let apply = async |write: Write| {

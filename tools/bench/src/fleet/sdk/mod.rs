@@ -207,14 +207,17 @@ impl Client {
         ticket_version: Option<&Cell<u64>>,
         mut observe: impl FnMut(Progress<M>) -> Option<T>,
     ) -> Result<T, Status> {
-        let (mut retries, mut polling, is_ticket) = (Retries::default(), Polling::Off, ticket_version.is_some());
+        let mut retries = Retries::default();
+        let mut polling = Polling::Off;
+        let is_ticket = ticket_version.is_some();
         let can_poll = self.context.sdk == Sdk::V0_3;
         loop {
             let poll_ms = (polling != Polling::Off).then_some(if is_ticket { TICKET_POLL_MS } else { ACCOUNT_POLL_MS });
             let first_timeout = (can_poll && is_ticket && poll_ms.is_none()).then_some(FIRST_TICKET_EVENT_TIMEOUT);
             let version = ticket_version.map(Cell::get);
             let headers = [("kindred-stream-ms", poll_ms), (kindred_wire::caller::TICKET_VERSION_METADATA, version)];
-            let (mut opened, mut first_event) = (None, None);
+            let mut opened = None;
+            let mut first_event = None;
             let stream = async {
                 let limit = first_timeout.unwrap_or(ATTEMPT_TIMEOUT);
                 // Connecting comes first, so that no signature is wasted while the gateway is down.
@@ -225,7 +228,8 @@ impl Client {
                 self.take_turn().await;
                 let mut replies = Box::pin(self.attempt(call, &headers, limit, &mut retries)).await?;
                 opened = Some(Instant::now());
-                let (mut result, mut limit) = (observe(Progress::Opened), first_timeout.unwrap_or(STREAM_IDLE));
+                let mut result = observe(Progress::Opened);
+                let mut limit = first_timeout.unwrap_or(STREAM_IDLE);
                 while result.is_none() {
                     let Some(reply) = within(limit, replies.next()).await? else { break };
                     first_event.get_or_insert_with(Instant::now);
@@ -271,7 +275,8 @@ impl Client {
         limit: Duration,
         retries: &mut Retries,
     ) -> Result<Replies, Status> {
-        let (mut headers, mut proof_nonce) = (self.headers()?, Vec::new());
+        let mut headers = self.headers()?;
+        let mut proof_nonce = Vec::new();
         for (name, number) in numbers {
             headers.extend(number.map(|number| (HeaderName::from_static(name), HeaderValue::from(number))));
         }
@@ -285,7 +290,9 @@ impl Client {
                 proof_nonce = nonce.get();
             }
             Credential::Token(token) => {
-                let (url, token, nonce) = (self.connection.url(call.method), token.borrow(), self.dpop_nonce.borrow());
+                let url = self.connection.url(call.method);
+                let token = token.borrow();
+                let nonce = self.dpop_nonce.borrow();
                 let proof = self.device.sign_dpop(&self.context.env, "POST", &url, &token, nonce.as_deref());
                 headers.insert(AUTHORIZATION, header_value(&format!("DPoP {token}"))?);
                 headers.insert(dpop::PROOF_HEADER, header_value(&proof)?);
@@ -342,7 +349,8 @@ impl Client {
             }
             return Ok(());
         }
-        let (reason, retry_after) = (Reason::of(&status), status::retry_after(&status));
+        let reason = Reason::of(&status);
+        let retry_after = status::retry_after(&status);
         let is_transient = |reason: Reason| matches!(reason.retry(), Retry::After | Retry::SameRequestId);
         if !is_repaired && retry_after.is_none() && !reason.is_none_or(is_transient) {
             return Err(status);

@@ -40,9 +40,11 @@ pub(in crate::fleet) async fn show_qr_code(
     client: Client,
     mut show: impl FnMut(String),
 ) -> Result<Option<Session>, Failure> {
-    let (nonce, version) = (Nonce::default(), Cell::new(1));
+    let nonce = Nonce::default();
+    let version = Cell::new(1);
     let ticket = Box::pin(open_ticket(&client, &nonce)).await?;
-    let (id, hash) = (request_id(&client.context.env), request_hash::watch(&ticket));
+    let id = request_id(&client.context.env);
+    let hash = request_hash::watch(&ticket);
     let message = |nonce| {
         let access = Some(Access::Proof(prove(&client, METHOD_WATCH, id, nonce, &hash)));
         pb::WatchTicketRequest { ticket: raw(ticket.as_bytes()), access }.encode_to_vec()
@@ -105,7 +107,8 @@ async fn open_ticket(client: &Client, nonce: &Nonce) -> Result<TicketId, Failure
 
     // The gateway fills in the location.
     let requester = Requester { device: device_info("web"), location: String::new() };
-    let (id, hash) = (request_id(&client.context.env), request_hash::open(&key, &requester));
+    let id = request_id(&client.context.env);
+    let hash = request_hash::open(&key, &requester);
     let message = |nonce| {
         let request = pb::OpenTicketRequest {
             proof: Some(prove(client, METHOD_OPEN, id, nonce, &hash)),
@@ -135,13 +138,15 @@ fn prove(client: &Client, method: &str, request: RequestId, nonce: Vec<u8>, hash
 impl Session {
     /// Scans a QR code and approves its ticket. Returns the new session.
     pub(in crate::fleet) async fn approve(&self, payload: &str) -> Result<SessionId, Failure> {
-        let (env, nonce) = (&self.client.context.env, Nonce::default());
+        let env = &self.client.context.env;
+        let nonce = Nonce::default();
         let qr = Qr::parse(payload).ok_or(Invalid("qr_payload"))?;
         let ticket = qr.ticket().ok_or(Invalid("qr_payload"))?;
         nonce.keep(payload.split('&').find_map(|pair| URL_SAFE_NO_PAD.decode(pair.strip_prefix("n=")?).ok()));
         let subject = Subject::Ticket(raw(ticket.as_bytes()));
 
-        let (id, hash) = (request_id(env), request_hash::scan(&qr.reference));
+        let id = request_id(env);
+        let hash = request_hash::scan(&qr.reference);
         let message = |nonce| {
             let request = pb::ScanTicketRequest {
                 proof: Some(self.prove(METHOD_SCAN, id, nonce, &hash)),
@@ -167,8 +172,8 @@ impl Session {
             signature: Signature([0; 64]),
         });
         let number = scanned.number_match.then(|| MatchNumber::of(&qr.device_key, &ticket));
-        let (id, hash) =
-            (request_id(env), request_hash::approve_by(self.client.device.key().key_type(), &approval, number));
+        let id = request_id(env);
+        let hash = request_hash::approve_by(self.client.device.key().key_type(), &approval, number);
         let message = |nonce| {
             let request = pb::ApproveTicketRequest {
                 proof: Some(self.prove(METHOD_APPROVE, id, nonce, &hash)),

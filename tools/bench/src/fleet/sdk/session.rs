@@ -84,7 +84,8 @@ impl Session {
             Box::pin(self.renew()).await?;
         }
         let (set_version, record_version, home_region) = Box::pin(self.list()).await?;
-        let (set_version, record_version) = (Cell::new(set_version), Cell::new(record_version));
+        let set_version = Cell::new(set_version);
+        let record_version = Cell::new(record_version);
         let message = |_| {
             let request = pb::WatchAccountRequest {
                 account: raw(self.linked.account.as_bytes()),
@@ -133,7 +134,8 @@ impl Session {
     async fn list(&self) -> Result<(u64, u64, String), Failure> {
         let LinkedDevice { account, home_region, .. } = &self.linked;
         let request = pb::ListSessionsRequest { account: raw(account.as_bytes()), home_region: home_region.clone() };
-        let (credential, message) = (Credential::Token(&self.token), |_| request.encode_to_vec());
+        let credential = Credential::Token(&self.token);
+        let message = |_| request.encode_to_vec();
         let call = Call { method: LIST_SESSIONS, credential, message: &message };
         let list: pb::ListSessionsReply = match self.first_listing.take() {
             first if first.is_empty() => self.client.unary(&call).await.map_err(|status| call.failure(&status))?,
@@ -143,9 +145,10 @@ impl Session {
     }
 
     pub(in crate::fleet) async fn renew(&self) -> Result<(), Failure> {
-        let (env, linked) = (&self.client.context.env, &self.linked);
-        let (id, hash) =
-            (request_id(env), request_hash::renew(&linked.account, &linked.session, Audience::Edge.name()));
+        let env = &self.client.context.env;
+        let linked = &self.linked;
+        let id = request_id(env);
+        let hash = request_hash::renew(&linked.account, &linked.session, Audience::Edge.name());
         let message = |nonce| {
             let request = pb::RenewTokenRequest {
                 proof: Some(self.prove(METHOD_RENEW, id, nonce, &hash)),
@@ -163,7 +166,8 @@ impl Session {
     }
 
     pub(in crate::fleet) async fn unlink(&self, target: SessionId) -> Result<(), Failure> {
-        let (id, hash) = (request_id(&self.client.context.env), request_hash::unlink(&self.linked.account, &target));
+        let id = request_id(&self.client.context.env);
+        let hash = request_hash::unlink(&self.linked.account, &target);
         let message = |nonce| {
             let request = pb::UnlinkRequest {
                 proof: Some(self.prove(METHOD_UNLINK, id, nonce, &hash)),
@@ -200,7 +204,9 @@ impl Session {
 
     pub(super) fn prove(&self, method: &str, request: RequestId, nonce: Vec<u8>, hash: &Digest) -> pb::DeviceProof {
         let LinkedDevice { device, account, session, auth_epoch, .. } = &self.linked;
-        let (account, session, signature) = (Some(account.clone()), Some(*session), Signature([0; 64]));
+        let account = Some(account.clone());
+        let session = Some(*session);
+        let signature = Signature([0; 64]);
         device.sign(method, DeviceProof { account, session, request, auth_epoch: *auth_epoch, nonce, signature }, hash)
     }
 }

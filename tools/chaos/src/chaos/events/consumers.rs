@@ -43,7 +43,8 @@ pub(super) async fn serve_webhooks(address: &str, inbox: &SharedInbox, env: &Env
     let inbox = inbox.clone();
     let receive = move |body: Bytes| {
         let event: Value = serde_json::from_slice(&body).unwrap_or_default();
-        let (data, text) = (&event["data"], |value: &Value| value.as_str().unwrap_or_default().to_owned());
+        let data = &event["data"];
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let change = Change {
             account: text(&data["account"]),
             kind: text(&event["type"]),
@@ -64,7 +65,8 @@ pub(super) async fn read_stream(
 ) -> anyhow::Result<Infallible> {
     let mut request = WatchEventsRequest { since_wall_ms: Some(0), ..WatchEventsRequest::default() };
     for node in nodes.iter().cycle() {
-        let (mut watch, deadline) = (node.watch_events(request.clone()), Instant::now() + TIME_PER_NODE);
+        let mut watch = node.watch_events(request.clone());
+        let deadline = Instant::now() + TIME_PER_NODE;
         let mut is_resumed = false;
         let has_cursor = !request.cursor.is_empty();
         while let Ok(result) = timeout_at(deadline, watch.next()).await {

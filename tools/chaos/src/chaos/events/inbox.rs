@@ -82,7 +82,8 @@ mod tests {
     #[test]
     fn repeats_pass_and_every_kind_of_loss_fails() {
         let all = [("a", "ann", 1), ("b", "ann", 2), ("c", "bob", 1)];
-        let (acknowledged, nobody) = ([change("ann", 2)], Inbox::default());
+        let acknowledged = [change("ann", 2)];
+        let nobody = Inbox::default();
         let complete = inbox(&[all, all].concat()).check(&acknowledged, &inbox(&all));
         assert_eq!((complete.events, complete.repeats, complete.faults), (3, 3, 0));
         for (events, other, fault) in [

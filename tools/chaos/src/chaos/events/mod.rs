@@ -83,7 +83,8 @@ struct Acknowledged {
 }
 
 pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
-    let (run, mut outcome) = (Run::new(&args.run, "kindred-events-")?, Outcome::default());
+    let run = Run::new(&args.run, "kindred-events-")?;
+    let mut outcome = Outcome::default();
     let limit = BASE_TIMEOUT + TIMEOUT_PER_LINK * args.links + Duration::from_secs(args.outage);
     let error = supervise(limit, run_faults(args, &run, &mut outcome)).await?;
     let failure = error.or_else(|| outcome.failure());
@@ -105,9 +106,13 @@ async fn run_faults(args: &Args, run: &Run<'_>, outcome: &mut Outcome) -> anyhow
     let address = format!("127.0.0.1:{}", free_ports(1)?[0]);
     configure_endpoint(&mut cluster, &address, &world).await?;
 
-    let (acknowledged, webhook, stream) = (Acknowledged::default(), SharedInbox::default(), SharedInbox::default());
+    let acknowledged = Acknowledged::default();
+    let webhook = SharedInbox::default();
+    let stream = SharedInbox::default();
     let check = || {
-        let (changes, webhook, stream) = (acknowledged.changes.borrow(), webhook.lock(), stream.lock());
+        let changes = acknowledged.changes.borrow();
+        let webhook = webhook.lock();
+        let stream = stream.lock();
         (webhook.check(&changes, &stream), stream.check(&changes, &webhook))
     };
     let has_recovered = Cell::new(false);
@@ -187,7 +192,9 @@ async fn link_and_unlink(world: &World, slot: usize, links: u32, acknowledged: &
             let change = Change { account: name.clone(), kind: kind.to_owned(), session: session.to_string() };
             acknowledged.changes.borrow_mut().push(change);
         };
-        let (actor, nodes, mut previous) = (account.actor("phone"), world.node_count(), None);
+        let actor = account.actor("phone");
+        let nodes = world.node_count();
+        let mut previous = None;
         for turn in (slot..slot + LINKS_PER_ACCOUNT).take_while(|_| !is_done()) {
             let options = link_via(turn / nodes % nodes, turn % nodes, None);
             let Some(receipt) = account.link(&actor, &options).await else { continue };

@@ -52,14 +52,17 @@ impl ConnectionCounts {
 pub(super) async fn run(target: &Target<'_>, world: &World) -> ConnectionCounts {
     let mut ticks = tokio::time::interval(Duration::from_secs(1) / u32::from(target.args.connection_rate));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (started, mut counts, mut in_flight) = (Instant::now(), ConnectionCounts::default(), FuturesUnordered::new());
+    let started = Instant::now();
+    let mut counts = ConnectionCounts::default();
+    let mut in_flight = FuturesUnordered::new();
     let mut addresses = target.args.cluster.addresses().chunks(1).cycle();
     while !world.is_over() {
         tokio::select! {
             biased;
             Some(result) = in_flight.next() => counts.count(result),
             _ = ticks.tick() => {
-                let (at_ms, address) = (millis(started.elapsed()), addresses.next().unwrap_or_default());
+                let at_ms = millis(started.elapsed());
+                let address = addresses.next().unwrap_or_default();
                 in_flight.push(async move { (at_ms, probe(target, world, address).await) });
             }
         }

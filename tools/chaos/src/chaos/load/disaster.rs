@@ -69,7 +69,9 @@ pub(super) struct Recovery {
 
 impl Checkpoint {
     pub(super) async fn take(world: &World) -> anyhow::Result<Self> {
-        let (mut accounts, mut kept, mut ended) = (Vec::new(), Vec::new(), Vec::new());
+        let mut accounts = Vec::new();
+        let mut kept = Vec::new();
+        let mut ended = Vec::new();
         for number in 0..ACCOUNTS {
             let name = format!("{}kept.{number}", world.account_prefix);
             let account = world.register(&name, number % world.regions.len()).await;
@@ -85,7 +87,8 @@ impl Checkpoint {
     /// Makes the changes that a backup taken since the checkpoint lacks.
     pub(super) async fn diverge(&mut self, world: &World) -> anyhow::Result<()> {
         for (account, Holder { device, .. }) in self.accounts.iter().zip(&self.ended) {
-            let (actor, primary) = (account.actor("phone"), account.primary());
+            let actor = account.actor("phone");
+            let primary = account.primary();
             let reply = account.unlink(&actor, &primary, device.session, Route::write(0)).await;
             reply.with_context(|| format!("could not unlink a device of {}", account.name))?;
             edge::await_rejection(world, &known(device)).await;

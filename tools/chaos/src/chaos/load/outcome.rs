@@ -43,8 +43,8 @@ pub(super) struct RoundOutcome {
 impl RoundOutcome {
     pub(super) fn new(world: &World, report: Report, connections: ConnectionCounts, mut events: Vec<Event>) -> Self {
         drop_foreign_revocations(&mut events);
-        let (report, operations) =
-            (report.with_checks(kindred_check::check_history(&events)), count_operations(&events));
+        let report = report.with_checks(kindred_check::check_history(&events));
+        let operations = count_operations(&events);
         let mut vacuous = unanswered_operations(&operations);
         if 2 * report.links_completed < report.links_attempted {
             vacuous.push("fewer than half of the links were completed".to_owned());

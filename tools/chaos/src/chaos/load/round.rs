@@ -59,7 +59,8 @@ impl<'a> Target<'a> {
     /// Prepares a round without contacting the cluster, which may be down.
     pub(super) fn round(&self, number: u32) -> anyhow::Result<Round<'_>> {
         let name = format!("{}-{number}", self.name);
-        let (history, started) = (self.args.histories.join(format!("{name}.jsonl")), Instant::now());
+        let history = self.args.histories.join(format!("{name}.jsonl"));
+        let started = Instant::now();
         let now_us = move || u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX);
         let recorder = Arc::new(Recorder::to_file(&history, now_us)?);
         let addresses = self.args.cluster.addresses();
@@ -92,7 +93,8 @@ impl Round<'_> {
         control: LocalBoxFuture<'_, anyhow::Result<T>>,
         outcome: &mut Outcome,
     ) -> anyhow::Result<T> {
-        let (world, args) = (&self.world, self.target.args);
+        let world = &self.world;
+        let args = self.target.args;
         let control = async {
             let controlled = async {
                 let value = control.await?;
@@ -115,14 +117,16 @@ impl Round<'_> {
         };
         let result = edge::while_following(&mut follower, verify).await;
         world.recorder.finish()?;
-        let (duration_ms, history) = (millis(self.started.elapsed()), Some(self.history.display().to_string()));
+        let duration_ms = millis(self.started.elapsed());
+        let history = Some(self.history.display().to_string());
         let report = Report { stood_still_ms, duration_ms, history, ..Report::default() };
         outcome.rounds.push(RoundOutcome::new(world, report, connections, kindred_check::read_file(&self.history)?));
         result
     }
 
     pub(super) async fn await_sessions(&self, wanted: usize) -> anyhow::Result<()> {
-        let (mut count, mut changed) = (self.world.session_count(), Instant::now());
+        let mut count = self.world.session_count();
+        let mut changed = Instant::now();
         while count < wanted {
             sleep(POLL_INTERVAL).await;
             if self.world.session_count() > count {

@@ -115,7 +115,9 @@ async fn inject_outages(
 ) -> anyhow::Result<()> {
     for number in 0..count {
         let outage = injector.run_outage(number).await?;
-        let (region, how, gap_ms) = (outage.region, outage.how.label(), outage.link_gap_ms.max(outage.unlink_gap_ms));
+        let region = outage.region;
+        let how = outage.how.label();
+        let gap_ms = outage.link_gap_ms.max(outage.unlink_gap_ms);
         eprintln!("outage {} of {count}: {region} was {how}; other regions waited up to {gap_ms} ms", number + 1);
         outages.push(outage);
     }

@@ -88,7 +88,9 @@ fn port(number: u8) -> u16 {
 
 /// Creates a region's namespace, its veth pair to the hub and its tunnels to the other regions.
 fn connect(hub: &str, number: u8, region: &str) -> anyhow::Result<()> {
-    let (inside, outside, own) = (veth_address(number, 2), veth_address(number, 1), peer_address(number));
+    let inside = veth_address(number, 2);
+    let outside = veth_address(number, 1);
+    let own = peer_address(number);
     // The MTU leaves room for a standard packet plus the VXLAN headers.
     let wan = format!("link add name wan mtu 2000 netns {region} type veth peer name wan{number} mtu 2000 netns {hub}");
     for line in [

@@ -90,7 +90,8 @@ pub(super) struct OutageInjector<'a> {
 
 impl OutageInjector<'_> {
     pub(super) async fn run_outage(&mut self, number: usize) -> anyhow::Result<Outage> {
-        let (region, how) = (number % REGIONS.len(), OutageKind::ALL[number % OutageKind::ALL.len()]);
+        let region = number % REGIONS.len();
+        let how = OutageKind::ALL[number % OutageKind::ALL.len()];
         let name = REGIONS[region];
         self.await_home_leaders().await?;
         self.workload.clear_waits();
@@ -110,7 +111,8 @@ impl OutageInjector<'_> {
         self.restore(region, how).await?;
         sleep(OBSERVATION_PERIOD).await;
         let longest_ms = |kind| millis(self.workload.longest_wait(kind, region, started));
-        let (link_gap_ms, unlink_gap_ms) = (longest_ms(WaitKind::Link), longest_ms(WaitKind::Unlink));
+        let link_gap_ms = longest_ms(WaitKind::Link);
+        let unlink_gap_ms = longest_ms(WaitKind::Unlink);
         Ok(Outage { region: name, how, link_gap_ms, unlink_gap_ms })
     }
 

@@ -108,7 +108,8 @@ impl Outcome {
     pub(super) fn table(&self) -> String {
         let mut losses = table(&["region", "outage", "link wait (ms)", "unlink wait (ms)"]);
         for outage in &self.losses {
-            let (link, unlink) = (outage.link_gap_ms.to_string(), outage.unlink_gap_ms.to_string());
+            let link = outage.link_gap_ms.to_string();
+            let unlink = outage.unlink_gap_ms.to_string();
             losses.add_row([outage.region, outage.how.label(), &link, &unlink]);
         }
         let [first, second, third] = self.delays_ms;

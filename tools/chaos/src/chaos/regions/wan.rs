@@ -44,7 +44,8 @@ struct Relay {
 impl Wan {
     /// Binds the sockets in this thread's network namespace and starts a forwarding thread.
     pub(super) fn open(paths: Vec<WanPath>) -> anyhow::Result<Self> {
-        let (mut relays, mut forwarding) = (Vec::new(), Vec::new());
+        let mut relays = Vec::new();
+        let mut forwarding = Vec::new();
         for path in paths {
             let inlet = UdpSocket::bind(path.inlet).with_context(|| format!("listen on {}", path.inlet))?;
             // A buffer this large needs root. Without it, bursts lose more packets.
@@ -53,7 +54,9 @@ impl Wan {
             outlet.connect(path.outlet).with_context(|| format!("connect to {}", path.outlet))?;
             inlet.set_nonblocking(true)?;
             outlet.set_nonblocking(true)?;
-            let (is_cut, forwarded, dropped) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
+            let is_cut = AtomicBool::new(false);
+            let forwarded = AtomicU64::new(0);
+            let dropped = AtomicU64::new(0);
             let relay = Arc::new(Relay { path, is_cut, forwarded, dropped });
             forwarding.push((relay.clone(), inlet, outlet));
             relays.push(relay);
@@ -93,7 +96,8 @@ impl Wan {
 impl Relay {
     /// Forwards packets until a socket fails.
     async fn forward(self: Arc<Self>, inlet: UdpSocket, outlet: UdpSocket) {
-        let (inlet, outlet) = (tokio::net::UdpSocket::from_std(inlet), tokio::net::UdpSocket::from_std(outlet));
+        let inlet = tokio::net::UdpSocket::from_std(inlet);
+        let outlet = tokio::net::UdpSocket::from_std(outlet);
         let (Ok(inlet), Ok(outlet)) = (inlet, outlet) else { return };
         let mut in_flight: VecDeque<(Instant, Vec<u8>)> = VecDeque::new();
         let mut packet = vec![0; PACKET_BYTES_MAX];
@@ -135,7 +139,8 @@ mod tests {
     #[test]
     fn cut_drops_one_direction_only() {
         let bind = || UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-        let (one, other) = (bind(), bind());
+        let one = bind();
+        let other = bind();
         let inlets = [bind(), bind()].map(|socket| socket.local_addr().unwrap());
         let path = |from: usize, to: usize, outlet: &UdpSocket| {
             let outlet = outlet.local_addr().unwrap();

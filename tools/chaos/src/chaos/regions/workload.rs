@@ -140,7 +140,8 @@ impl<'w> Workload<'w> {
     }
 
     async fn run_links(&self, number: usize, lane: &Lane) {
-        let (actor, account) = (lane.account.actor("phone"), &lane.account);
+        let actor = lane.account.actor("phone");
+        let account = &lane.account;
         let mut since = None;
         while !self.world.is_over() {
             if self.world.is_up(lane.client_region) {
@@ -164,7 +165,8 @@ impl<'w> Workload<'w> {
     }
 
     async fn run_unlinks(&self, number: usize, lane: &Lane) {
-        let (actor, account) = (lane.account.actor("phone"), &lane.account);
+        let actor = lane.account.actor("phone");
+        let account = &lane.account;
         let mut since = None;
         while !self.world.is_over() {
             let latest = account.companions().into_iter().skip(1).next_back();
@@ -250,7 +252,8 @@ impl Lane {
         let name = format!("{}.from.{}", regions[home].name, regions[client_region].name);
         let account = world.register(&name, home).await;
         let lane = Self { account: account.with_context(|| format!("cannot register account {name}"))?, client_region };
-        let (actor, primary) = (lane.account.actor("phone"), lane.account.primary());
+        let actor = lane.account.actor("phone");
+        let primary = lane.account.primary();
         for _ in 0..FIRST_LINK_ATTEMPTS {
             if lane.account.link(&actor, &link_via(client_region, client_region, None)).await.is_some() {
                 break;
@@ -263,7 +266,8 @@ impl Lane {
 
     /// Unlinks companions whose receipt was never received, since they count towards the limit.
     async fn unlink_orphans(&self, world: &World, actor: &Actor) {
-        let (account, primary) = (&self.account, self.account.primary());
+        let account = &self.account;
+        let primary = self.account.primary();
         let listing =
             world.retry(actor, Route::read(self.client_region), async |client| client.list(&account.account).await);
         let Some(reply) = listing.await.ok() else { return };

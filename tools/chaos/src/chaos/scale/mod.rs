@@ -91,7 +91,8 @@ async fn run_phases(args: &Args, run: &Run<'_>, record: &mut RunRecord) -> anyho
     register_idle_accounts(&world, args.idle_accounts).await?;
     let validators = Validators::new(&world);
     let mut follower = edge::follower(&world);
-    let (watch, hold) = (BalanceWatch::new(cluster.operator()?), Duration::from_secs(args.hold.into()));
+    let watch = BalanceWatch::new(cluster.operator()?);
+    let hold = Duration::from_secs(args.hold.into());
     let phases = &mut record.phases;
     let mut operator = Operator { cluster: &mut cluster, world: &world, validators: &validators, watch, hold, phases };
     let scaling = async {
@@ -140,7 +141,8 @@ struct Operator<'a> {
 
 impl Operator<'_> {
     async fn run(&mut self) -> anyhow::Result<()> {
-        let (added, operator) = (INITIAL_NODES..self.cluster.nodes.len(), self.cluster.operator()?);
+        let added = INITIAL_NODES..self.cluster.nodes.len();
+        let operator = self.cluster.operator()?;
         self.phase("start", INITIAL_NODES, 0..0).await?;
 
         self.cluster.nodes[added.clone()].iter_mut().try_for_each(|node| node.spawn())?;
@@ -157,8 +159,10 @@ impl Operator<'_> {
     /// Waits until the cluster is balanced on `nodes` nodes, and lets the load continue on it. Each of the `joining`
     /// nodes gets calls as soon as it is ready, and a leaving one until it is decommissioned.
     async fn phase(&mut self, name: &'static str, nodes: usize, joining: Range<usize>) -> anyhow::Result<()> {
-        let (world, cluster) = (self.world, &*self.cluster);
-        let (sessions, validations) = (world.session_count(), self.validators.tally().total);
+        let world = self.world;
+        let cluster = &*self.cluster;
+        let sessions = world.session_count();
+        let validations = self.validators.tally().total;
         let admit = async |node: usize| {
             let process = &cluster.nodes[node];
             let ready = async {
@@ -171,7 +175,8 @@ impl Operator<'_> {
         };
         let admitted = futures::future::try_join_all(joining.map(admit));
         let (convergence, _) = tokio::try_join!(self.watch.wait(nodes, BALANCE_TIMEOUT), admitted)?;
-        let (took, moved) = (duration(convergence.duration_ms), convergence.replicas_moved);
+        let took = duration(convergence.duration_ms);
+        let moved = convergence.replicas_moved;
         eprintln!("{name}: balanced on {nodes} nodes after {took}; {moved} new replicas");
         for (node, process) in self.cluster.nodes.iter_mut().enumerate() {
             if node >= nodes {
@@ -182,7 +187,8 @@ impl Operator<'_> {
             }
         }
         sleep(self.hold).await;
-        let (sessions, validations) = (world.session_count() - sessions, self.validators.tally().total - validations);
+        let sessions = world.session_count() - sessions;
+        let validations = self.validators.tally().total - validations;
         self.phases.push(Phase { name, nodes, sessions, validations, convergence });
         Ok(())
     }

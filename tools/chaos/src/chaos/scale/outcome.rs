@@ -59,7 +59,8 @@ pub(super) struct Outcome {
 
 impl Outcome {
     pub(super) fn new(mut record: RunRecord, events: &[Event]) -> Self {
-        let (checks, operations) = (kindred_check::check_history(events), count_operations(events));
+        let checks = kindred_check::check_history(events);
+        let operations = count_operations(events);
         let mut vacuous = unanswered_operations(&operations);
         let gaps = [
             (2 * checks.links_completed < checks.links_attempted, "fewer than half of the links were completed"),

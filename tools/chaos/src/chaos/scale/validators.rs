@@ -63,10 +63,13 @@ impl<'w> Validators<'w> {
     }
 
     async fn run_at(&self, node: usize, interval: Duration, seed: u64) {
-        let (world, actor) = (self.world, format!("gateway {}", node + 1));
+        let world = self.world;
+        let actor = format!("gateway {}", node + 1);
         let mut rng = StdRng::seed_from_u64(!seed.wrapping_mul(1_000).wrapping_add(node as u64));
         // The number of sessions that are old enough for a local read, and the number at `counted_at`.
-        let (mut old, mut counted, mut counted_at) = (0, world.session_count(), Instant::now());
+        let mut old = 0;
+        let mut counted = world.session_count();
+        let mut counted_at = Instant::now();
         while !world.is_over() {
             let count = world.session_count();
             if counted_at.elapsed() >= LOCAL_AGE_MIN {
@@ -103,7 +106,8 @@ impl<'w> Validators<'w> {
             Err(cause) => {
                 tally.unanswered += 1;
                 if tally.examples.len() < EXAMPLES_MAX {
-                    let (account, ms) = (&known.account, millis(started.elapsed()));
+                    let account = &known.account;
+                    let ms = millis(started.elapsed());
                     let text = format!("{level:?} validation of {account} by {actor}, after {ms} ms: {cause}");
                     eprintln!("unanswered: {text}");
                     tally.examples.push(text);

@@ -46,7 +46,8 @@ impl Cli {
                 output = self.command(nodes, args).output().await?;
             }
         }
-        let (command, error) = (args.join(" "), String::from_utf8_lossy(&output.stderr));
+        let command = args.join(" ");
+        let error = String::from_utf8_lossy(&output.stderr);
         ensure!(output.status.code() == Some(expected.into()), "`kindred {command}`: {}: {error}", output.status);
         Ok(output)
     }

@@ -48,7 +48,8 @@ pub(super) async fn collect(nodes: &[NodeProcess], total: &mut Counters) -> anyh
 }
 
 async fn get_metrics(address: &str) -> anyhow::Result<String> {
-    let (mut stream, mut response) = (TcpStream::connect(address).await?, String::new());
+    let mut stream = TcpStream::connect(address).await?;
+    let mut response = String::new();
     stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
     stream.read_to_string(&mut response).await?;
     let status = response.lines().next().unwrap_or_default();

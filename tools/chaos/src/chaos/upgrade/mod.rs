@@ -73,7 +73,8 @@ async fn run_rollout(run: &Run<'_>, old: &Path, seed: u64, record: &mut RunRecor
     // both releases compute the same state.
     let (mut cluster, failpoints, harness) = run.start(Topology::Loopback, None, Timing::DEFAULT).await?;
     let world = World::new(harness)?;
-    let (old, new) = (Cli::new(old, &cluster), Cli::new(&server_binary()?, &cluster));
+    let old = Cli::new(old, &cluster);
+    let new = Cli::new(&server_binary()?, &cluster);
     let old_cli = OldCli::new(&old, &world)?;
     let mut injector = Injector::new(&world, &mut cluster, failpoints, seed);
     let mut follower = edge::follower(&world);

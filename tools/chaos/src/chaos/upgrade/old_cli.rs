@@ -58,7 +58,8 @@ impl<'a> OldCli<'a> {
 
     /// Successive rounds cover every combination of first node and home region.
     fn round(&self, number: usize) -> Round<'_> {
-        let (nodes, home) = ([0, 1, 2].map(|node| (node + number) % 3), REGIONS[number / 3 % 3]);
+        let nodes = [0, 1, 2].map(|node| (node + number) % 3);
+        let home = REGIONS[number / 3 % 3];
         Round { client: self, account: format!("cli-{number}"), nodes, home }
     }
 }
@@ -74,7 +75,9 @@ struct Round<'a> {
 impl Round<'_> {
     /// Registers the account, links two devices, unlinks one, and looks at the result as an operator.
     async fn run(&self) -> anyhow::Result<()> {
-        let (cli, nodes, account) = (self.client.cli, &self.nodes, self.account.as_str());
+        let cli = self.client.cli;
+        let nodes = &self.nodes;
+        let account = self.account.as_str();
         let register = Operation::Register { account: account.to_owned(), device_key: self.device("phone") };
         let registered =
             |reply: &Value| Answer { session: text(&reply["session"]), ..versioned(&reply["set_version"]) };
@@ -111,7 +114,8 @@ impl Round<'_> {
 
     /// Runs a `kindred phone` command and records it as one operation, including its retries.
     async fn phone(&self, op: Operation, args: &[&str], answer: impl Fn(&Value) -> Answer) -> anyhow::Result<Value> {
-        let (recorder, keys) = (&self.client.world.recorder, self.key_file("phone"));
+        let recorder = &self.client.world.recorder;
+        let keys = self.key_file("phone");
         let pending = recorder.call(&self.device("phone"), op);
         let reply =
             self.client.cli.json(&self.nodes, &[&["phone", "--keys", keys.as_str()][..], args].concat()).await?;
@@ -127,7 +131,8 @@ impl Round<'_> {
 
     /// Links a companion and returns its session.
     async fn link(&self, device: &str) -> anyhow::Result<String> {
-        let (recorder, device_key) = (&self.client.world.recorder, self.device(device));
+        let recorder = &self.client.world.recorder;
+        let device_key = self.device(device);
         let opening = recorder.call(&device_key, Operation::Open { device_key: device_key.clone() });
         let mut command = self.client.cli.command(&self.nodes, &["companion", "--keys", &self.key_file(device)]);
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
@@ -142,7 +147,8 @@ impl Round<'_> {
 
         let watch = Operation::WatchLinked { ticket: ticket.clone(), device_key: device_key.clone() };
         let watching = recorder.call(&device_key, watch);
-        let (account, request) = (self.account.clone(), format!("approve {ticket}"));
+        let account = self.account.clone();
+        let request = format!("approve {ticket}");
         let approve = Operation::Approve { account, ticket, device_key, request, replaces: None };
         let linked = |receipt: &Value| Answer {
             session: text(&receipt["session"]),
@@ -176,7 +182,8 @@ impl Round<'_> {
 
     async fn unlink(&self, session: &str) -> anyhow::Result<()> {
         // The history needs the request id in advance. The CLI takes it from the key file, as after an interruption.
-        let (request, keys) = (request_id(&self.client.world.env).to_string(), self.key_file("phone"));
+        let request = request_id(&self.client.world.env).to_string();
+        let keys = self.key_file("phone");
         let mut file: Value = serde_json::from_slice(&std::fs::read(&keys)?)?;
         file["pending"] = json!({ "act": format!("unlink {session}"), "request": request });
         std::fs::write(&keys, file.to_string())?;

@@ -106,7 +106,8 @@ impl Rollout<'_, '_, '_> {
 
     async fn stop(&mut self, node: usize, stop: Stop) -> anyhow::Result<()> {
         metrics::collect(&self.injector.cluster.nodes[node..=node], &mut self.record.counters).await?;
-        let (world, process) = (self.injector.world, self.node(node));
+        let world = self.injector.world;
+        let process = self.node(node);
         let name = process.name.clone();
         world
             .recorder
@@ -130,11 +131,13 @@ impl Rollout<'_, '_, '_> {
 
     /// Lets the clients work with the current mix of releases.
     async fn phase(&mut self, name: String) -> anyhow::Result<()> {
-        let (world, started) = (self.injector.world, Instant::now());
+        let world = self.injector.world;
+        let started = Instant::now();
         let before = (world.session_count(), self.old_cli.rounds());
         let what = format!("{SESSIONS_PER_PHASE} sessions and {ROUNDS_PER_PHASE} CLI rounds in phase `{name}`");
         let (sessions, cli_rounds) = wait_for(&what, async || {
-            let (sessions, rounds) = (world.session_count() - before.0, self.old_cli.rounds() - before.1);
+            let sessions = world.session_count() - before.0;
+            let rounds = self.old_cli.rounds() - before.1;
             Ok((sessions >= SESSIONS_PER_PHASE && rounds >= ROUNDS_PER_PHASE).then_some((sessions, rounds)))
         })
         .await?;
@@ -209,8 +212,10 @@ impl Rollout<'_, '_, '_> {
         let log = self.spawn_old(node)?;
         wait_for("it to log that it is too old", async || Ok(log.read()?.contains("is too old").then_some(()))).await?;
         // Long enough to have joined, had the cluster let it.
-        let (world, net) = (self.injector.world, self.injector.cluster.net.clone());
-        let (process, enough) = (self.node(node), world.session_count() + SESSIONS_PER_PHASE);
+        let world = self.injector.world;
+        let net = self.injector.cluster.net.clone();
+        let process = self.node(node);
+        let enough = world.session_count() + SESSIONS_PER_PHASE;
         wait_for("the other two nodes to serve", async || {
             ensure!(process.health(net.clone()).await.is_err(), "it is ready to serve");
             Ok((world.session_count() >= enough).then_some(()))
@@ -222,7 +227,8 @@ impl Rollout<'_, '_, '_> {
     }
 
     fn spawn_old(&mut self, node: usize) -> anyhow::Result<LogTail> {
-        let (binary, process) = (&self.old.binary, &mut self.injector.cluster.nodes[node]);
+        let binary = &self.old.binary;
+        let process = &mut self.injector.cluster.nodes[node];
         let tail = LogTail { start: std::fs::read(process.log())?.len(), path: process.log() };
         process.set_binary(binary);
         process.spawn().map(|()| tail)

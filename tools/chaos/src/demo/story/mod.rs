@@ -69,8 +69,8 @@ async fn run_steps(run: &Run<'_>, narrator: &mut Narrator, figures: &mut Figures
     let net = connect::net(cluster.tls.as_deref(), Role::Operator.name())?;
     let operator = Client::connect(net, &cluster.gateways())?;
     let gateway = connect::net(cluster.tls.as_deref(), Role::Gateway.name())?;
-    let (traffic, users) =
-        (Traffic::new(&harness), Users::new(&harness, Client::connect(gateway, &cluster.gateways())?));
+    let traffic = Traffic::new(&harness);
+    let users = Users::new(&harness, Client::connect(gateway, &cluster.gateways())?);
     let mut story = Story { harness: &harness, traffic: &traffic, users: &users, operator, narrator, figures };
     let result = replay(&mut story).await;
     cluster.kill_all();
@@ -79,8 +79,11 @@ async fn run_steps(run: &Run<'_>, narrator: &mut Narrator, figures: &mut Figures
 }
 
 async fn replay(story: &mut Story<'_>) -> anyhow::Result<()> {
-    let (Story { harness, traffic, users, .. }, is_over) = (&*story, Cell::new(false));
-    let (harness, traffic, users) = (*harness, *traffic, *users);
+    let Story { harness, traffic, users, .. } = &*story;
+    let is_over = Cell::new(false);
+    let harness = *harness;
+    let traffic = *traffic;
+    let users = *users;
     let symptoms = async {
         let result = story.replay_symptoms().await;
         is_over.set(true);

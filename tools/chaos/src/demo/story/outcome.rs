@@ -132,7 +132,8 @@ impl Outcome {
         let lost = figures.sessions_lost.map(|lost| format!("{lost} of {}", figures.sessions_validated));
         let titles: Vec<_> = figures.symptoms.iter().map(|it| format!("  {}", it.anomaly.outcome.title())).collect();
         let symptoms = titles.iter().zip(&figures.symptoms).map(|(title, it)| {
-            let (noticed, ended) = (format_ms(it.noticed_after_ms), format_ms(it.ended_after_ms));
+            let noticed = format_ms(it.noticed_after_ms);
+            let ended = format_ms(it.ended_after_ms);
             (title.as_str(), format!("{}: noticed after {noticed}, ended {ended} after the fix", it.anomaly.group()))
         });
         let mut rows: Vec<_> = symptoms.collect();

@@ -128,7 +128,8 @@ impl Story<'_> {
         );
         let row = |cells: [&str; 4]| format!("{:8} {:22} {:22} {}", cells[0], cells[1], cells[2], cells[3]);
         self.narrator.say(&row(["after", "new policy", "control", "all users"]));
-        let (started, mut next_row_at) = (Instant::now(), 1_u64);
+        let started = Instant::now();
+        let mut next_row_at = 1_u64;
         // The guardrail cannot act on fewer failures, so this many occur however quickly it acts.
         let (candidate, control) = self
             .until("failures in the cohort", async || {
@@ -165,13 +166,16 @@ impl Story<'_> {
                 Ok((report, diagnosis))
             })
             .await?;
-        let (app, region) = (format!("{} {}", report.platform, report.app_version), &report.region);
+        let app = format!("{} {}", report.platform, report.app_version);
+        let region = &report.region;
         self.narrator.say(&format!("report:   {} from {app} in {region}", report.error));
         self.say_sentences("cause:", &format!("ROLLOUT of policy {}. {}", diagnosis.subject, diagnosis.message));
         self.narrator.say("evidence, scored by what each group explains that the others do not:");
         for evidence in diagnosis.evidence.iter().filter(|evidence| evidence.dimension != "all") {
             let group = format!("{} {}", evidence.dimension.replace('_', " "), evidence.value);
-            let (failures, attempts, score) = (evidence.failures, evidence.attempts, evidence.score);
+            let failures = evidence.failures;
+            let attempts = evidence.attempts;
+            let score = evidence.score;
             self.narrator.say(&format!("        {group:18} {failures:3} of {attempts:3} failed, score {score:5.1}"));
         }
         self.figures.diagnosis = Some(diagnosis);
@@ -242,7 +246,8 @@ impl Story<'_> {
         let sessions = self.harness.sessions();
         let checks = stream::iter(sessions.iter().enumerate()).map(|(index, known)| self.is_valid(known, index));
         let mut verdicts: Vec<bool> = checks.buffer_unordered(CONCURRENT_CALLS).try_collect().await?;
-        let (kept, unlinked) = (self.users.sessions.take(), self.users.unlinked.take());
+        let kept = self.users.sessions.take();
+        let unlinked = self.users.unlinked.take();
         for (account, session) in &kept {
             verdicts.push(self.tombstone(account, session).await?.is_none());
         }
@@ -250,7 +255,8 @@ impl Story<'_> {
             let reason = self.tombstone(&phone.account, session).await?;
             verdicts.push(reason == Some(EndReason::UserUnlinkedFromPrimary));
         }
-        let (validated, lost) = (verdicts.len(), verdicts.into_iter().filter(|is_valid| !is_valid).count());
+        let validated = verdicts.len();
+        let lost = verdicts.into_iter().filter(|is_valid| !is_valid).count();
         (self.figures.sessions_validated, self.figures.sessions_lost) = (validated, Some(lost));
         self.figures.links_completed = self.traffic.linked.get();
         self.narrator.say(&format!("{validated} sessions: {} unlinked by their phones, {lost} lost", unlinked.len()));

@@ -85,7 +85,8 @@ impl Story<'_> {
             self.figures.symptoms.push(symptom);
             self.narrator.end(&self.harness.recorder);
         }
-        let (request_id, action) = (raw(request_id(&self.harness.env).as_bytes()), RolloutAction::RollBack.into());
+        let request_id = raw(request_id(&self.harness.env).as_bytes());
+        let action = RolloutAction::RollBack.into();
         let request = ChangeRolloutRequest { request_id, policy_version, action, note: String::new() };
         self.operator.change_rollout(request).await?;
         Ok(())
@@ -138,7 +139,8 @@ impl Story<'_> {
         let anomaly = self.anomalies().await?.into_iter().find(is_named).context("too little evidence so far")?;
         let summary = self.operator.health_summary().await?;
         ensure!(matches!(summary.condition(), Condition::Degraded | Condition::Outage), "{}", summary.message);
-        let (platform, app_version) = (BAD_COMPANION.0.to_owned(), BAD_COMPANION.1.to_owned());
+        let platform = BAD_COMPANION.0.to_owned();
+        let app_version = BAD_COMPANION.1.to_owned();
         let report =
             Report { stage: act.error.0, error: act.error.1.into(), platform, app_version, ..Report::default() };
         let diagnosis = Diagnosis::from(self.operator.diagnose(report.into()).await?);

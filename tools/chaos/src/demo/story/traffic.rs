@@ -73,7 +73,8 @@ impl<'a> Traffic<'a> {
                 pace.tick().await;
                 let Some(account) = account.as_ref().filter(|_| !self.harness.is_over()) else { break };
                 let number = self.companions.replace(self.companions.get() + 1);
-                let (name, app) = (format!("companion {number}"), APPS[number % APPS.len()]);
+                let name = format!("companion {number}");
+                let app = APPS[number % APPS.len()];
                 let companion = Companion { device: self.harness.device(), name, app, region };
                 match self.link(account, &companion).await {
                     Reply::Refused(error) if error.reason() == Some(Reason::ClientOutdated) => {
@@ -118,7 +119,8 @@ impl<'a> Traffic<'a> {
             display_name: name.clone().into(),
         };
         let requester = Requester { device: info, location: self.harness.regions[region].clone() };
-        let (request, actor) = (request_id(&self.harness.env), Actor::new(&name));
+        let request = request_id(&self.harness.env);
+        let actor = Actor::new(&name);
         let route = Route { is_pinned: true, ..Route::write(region) };
         let opening = self.harness.retry(&actor, route, async |client| client.open(&device, &requester, request).await);
         let opened = match opening.await {
@@ -129,7 +131,8 @@ impl<'a> Traffic<'a> {
         let Some((ticket, qr)) = TicketId::from_slice(&opened.ticket).zip(Qr::parse(&opened.qr_payload)) else {
             return Reply::Unknown;
         };
-        let (phone, options) = (account.actor(&format!("phone for {name}")), LinkOptions::via(region, region));
+        let phone = account.actor(&format!("phone for {name}"));
+        let options = LinkOptions::via(region, region);
         let displayed = DisplayedTicket { name, device, ticket, qr, payload: opened.qr_payload };
         let Some(signed) = account.sign(&phone, displayed, &options).await else { return Reply::Unknown };
         if account.finish(&phone, &signed, &options).await.is_none() {

@@ -67,11 +67,13 @@ impl<'a> Users<'a> {
 
     async fn visit(&self, number: usize) -> anyhow::Result<()> {
         let Some((act, is_broken)) = self.act.get() else { return Ok(()) };
-        let (app, companion) = (PHONES[number % 4], COMPANIONS[number / 4 % 4]);
+        let app = PHONES[number % 4];
+        let companion = COMPANIONS[number / 4 % 4];
         let is_affected = if act == Fault::LoadsNoHistory { companion.0 == BAD_COMPANION.0 } else { app == BAD_PHONE };
         let fault = (is_broken && is_affected).then_some(act);
         let account = AccountId::new(format!("visitor-{number}").as_bytes()).context("account id")?;
-        let (device, region) = (self.harness.device(), &self.harness.regions[number % self.harness.regions.len()]);
+        let device = self.harness.device();
+        let region = &self.harness.regions[number % self.harness.regions.len()];
         let (phone, _) = self.client.register(&device, &account, &info(app), region, self.request()).await?;
         self.sessions.borrow_mut().push((account.clone(), phone.session));
         let companion = self.link(phone.clone(), companion, fault).await?;
@@ -91,7 +93,8 @@ impl<'a> Users<'a> {
     }
 
     async fn link(&self, mut phone: LinkedDevice, app: App, fault: Option<Fault>) -> anyhow::Result<LinkedDevice> {
-        let (device, requester) = (self.harness.device(), Requester { device: info(app), location: String::new() });
+        let device = self.harness.device();
+        let requester = Requester { device: info(app), location: String::new() };
         let opened = self.client.open(&device, &requester, self.request()).await?;
         let qr = Qr::parse(&opened.qr_payload).context("cannot parse the QR payload")?;
         self.client.scan(&mut phone, &qr.reference, self.request()).await?;

@@ -208,13 +208,15 @@ fn valid_submissions() -> Vec<Case> {
 }
 
 fn valid_manage_submissions() -> Vec<Case> {
-    let (fixture, id) = (Fixture::new(), account(1));
+    let fixture = Fixture::new();
+    let id = account(1);
     let pin = fixture.by_primary(33, Command::Pin { account: id.clone(), session: unknown_session(5), pinned: true });
     let delete = Fixture::new().by_primary(34, Command::Delete { account: id.clone(), set_version: 1 });
     let session = fixture.primary.id;
     let rotate = Command::RotateDeviceKey { account: id.clone(), session, device_key: public_key(4) };
     let rotate = with_possession(fixture.by_primary(35, rotate), 4);
-    let (device, ends) = (device(), vec![session]);
+    let device = device();
+    let ends = vec![session];
     let replace =
         Command::ReplacePrimary { account: id, device_key: public_key(4), device, keep_companions: true, ends };
     let replace = with_possession(fixture.by_primary(36, replace), 4);
@@ -363,7 +365,8 @@ fn ended_session_needs_its_key_to_get_its_tombstone() {
 #[test]
 fn cluster_commands_reject_other_principals() {
     let fixture = Fixture::scanned();
-    let (ticket, account) = (fixture.ticket, fixture.id.clone());
+    let ticket = fixture.ticket;
+    let account = fixture.id.clone();
     let commands = [
         Command::Claim { account: account.clone(), claim: claim(1), home: REGION },
         Command::ConfirmClaim { account: account.clone(), claim: claim(1), home_epoch: 1 },

@@ -74,7 +74,9 @@ fn tampered_argument_is_rejected() {
 /// Copies of the command, each with one signed argument changed.
 fn tampered_commands(command: &Command) -> Vec<Command> {
     let other_device = |device: &Device| {
-        let (platform, app_version, display_name) = ("x".to_owned(), "x".to_owned(), b"x".to_vec());
+        let platform = "x".to_owned();
+        let app_version = "x".to_owned();
+        let display_name = b"x".to_vec();
         [
             Device { platform, ..device.clone() },
             Device { app_version, ..device.clone() },
@@ -122,7 +124,8 @@ fn tampered_commands(command: &Command) -> Vec<Command> {
         ],
         Command::ReplacePrimary { account, device_key, device, keep_companions, ends } => {
             let replace = |device_key, device, keep_companions| {
-                let (account, ends) = (account.clone(), ends.clone());
+                let account = account.clone();
+                let ends = ends.clone();
                 Command::ReplacePrimary { account, device_key, device, keep_companions, ends }
             };
             let named = other_device(&device).map(|other| replace(device_key, other, keep_companions));
