@@ -40,7 +40,7 @@ spec:
               app.kubernetes.io/name: kindred
       containers:
         - name: kindred
-          image: kindred:0.3.0
+          image: kindred:0.4.0
           args: ["serve", "--config", "/etc/kindred/kindred.toml"]
           env:
             - name: KINDRED_NODE__NAME
