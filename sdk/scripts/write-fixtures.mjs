@@ -1,15 +1,19 @@
-// The SDK's part of scripts/write-fixtures: a phone, and a laptop that has received half of its history.
+// The SDK's part of scripts/write-fixtures: a phone, a laptop that has received half of its history, and a phone that
+// uses the storage and the signer for React Native.
 //   node write-fixtures.mjs SDK_DIST GATEWAY_URL DIRECTORY
+import { writeFileSync } from 'node:fs';
 import { argv } from 'node:process';
 import { setTimeout } from 'node:timers/promises';
 
 const [dist, url, directory] = argv.slice(2);
 const { Kindred } = await import(`${dist}/index.js`);
 const { fileStorage } = await import(`${dist}/node.js`);
+const { keyValueStorage, softwareSigner } = await import(`${dist}/native/index.js`);
 
 const open = (name, algorithm) =>
   Kindred.open({ url, algorithm, device: { name }, storage: fileStorage(`${directory}/${name}`) });
-const [phone, laptop] = [await open('phone', 'Ed25519'), await open('laptop', 'P-256')];
+const phone = await open('phone', 'Ed25519');
+const laptop = await open('laptop', 'P-256');
 await phone.register({ account: 'erin' });
 const approve = async (qr) => (await phone.scan(qr)).approve({ envelope: Uint8Array.of(1, 2, 3) });
 const { id } = await laptop.link({ onQr: approve });
@@ -25,3 +29,15 @@ await new Promise((resolve, reject) => {
 // The nodes buffer progress before they commit it.
 await setTimeout(5_000);
 await Promise.all([phone.close(), laptop.close()]);
+
+const items = {};
+const store = {
+  getItem: (key) => items[key],
+  setItem: (key, value) => (items[key] = value),
+  removeItem: (key) => delete items[key],
+};
+const native = await Kindred.open({ url, storage: keyValueStorage(store), signer: softwareSigner(store) });
+await native.signIn({ account: 'ivan' });
+await native.token();
+await native.close();
+writeFileSync(`${directory}/native.json`, JSON.stringify(items));
