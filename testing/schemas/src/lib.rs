@@ -9,9 +9,10 @@ use std::sync::LazyLock;
 use prost_reflect::{DescriptorPool, DynamicMessage, FieldDescriptor, Kind, ReflectMessage as _, Value};
 
 /// The descriptor set of the release that closed each cluster version, starting with version 1.
-const DESCRIPTOR_SETS: [&[u8]; 2] = [
+const DESCRIPTOR_SETS: [&[u8]; 3] = [
     include_bytes!("../../../tests/fixtures/0.1.0/protos/node.binpb"),
     include_bytes!("../../../tests/fixtures/0.2.0/protos/node.binpb"),
+    include_bytes!("../../../tests/fixtures/0.3.0/protos/node.binpb"),
 ];
 
 /// The fields that contain a device key. Cluster version 1 has only Ed25519 keys, which its schema cannot express.
@@ -86,6 +87,7 @@ impl Release {
             201 => "Moved",
             230 => "Suspensions",
             235 => "Handoff",
+            236 => "EventSequence",
             _ => return false,
         };
         self.reads(message, payload)

@@ -3,8 +3,8 @@
 //! A release that adds one of these adds a version and writes the new form only once the cluster has reached it. An
 //! operator raises the version after upgrading every node (docs/how-to/upgrade.md).
 //!
-//! Versions 1 and 2 are closed, because releases have shipped them. A new format gets a constant of its own with the
-//! value 3.
+//! Versions 1 to 3 are closed, because releases have shipped them. A new format gets a constant of its own with the
+//! value 4, and the first one also raises [`ClusterVersion::LATEST`].
 //!
 //! **Invariant:** the cluster version never falls, and rises only if every member supports the new one (I25).
 

@@ -118,7 +118,7 @@ fn schemas_cover_the_whole_entry() {
     }
 
     // Field 15 of an entry, which no release has.
-    assert_eq!(lowest_version(&[&encode_entry(&tick)[..], &[15 << 3, 1]].concat(), 1), 3);
+    assert_eq!(lowest_version(&[&encode_entry(&tick)[..], &[15 << 3, 1]].concat(), 1), 4);
 }
 
 /// The full names of the message's oneof fields, and of those nested directly in them.

@@ -4,8 +4,8 @@ use kindred_wire::caller::Role;
 use kindred_wire::methods::{Access, Kind, METHODS, Method, PublicRule, position, row_of};
 use prost::Message as _;
 
-/// The roles, the public gateway's rule and the logging of each method in release 0.2.0.
-const RELEASED: &str = include_str!("methods-0.2.0.txt");
+/// The roles, the public gateway's rule and the logging of each released method.
+const RELEASED: &str = concat!(include_str!("methods-0.2.0.txt"), include_str!("methods-0.3.0.txt"));
 
 #[test]
 fn released_methods_keep_their_rules() {
