@@ -5,7 +5,11 @@ const LAST = 'test/leader-kill.test.ts';
 const OPERATED = 'test/operator.test.ts';
 const source = (name) => fileURLToPath(new URL(`src/${name}.ts`, import.meta.url));
 const shared = {
-  alias: { '@kindred/sdk/node': source('node'), '@kindred/sdk': source('index') },
+  alias: [
+    { find: /^@kindred\/sdk\/(native|server)$/, replacement: source('$1/index') },
+    { find: /^@kindred\/sdk\/(\w+)$/, replacement: source('$1') },
+    { find: '@kindred/sdk', replacement: source('index') },
+  ],
   testTimeout: 120_000,
   hookTimeout: 120_000,
   expect: { poll: { timeout: 60_000 } },

@@ -1,10 +1,12 @@
-// What release 0.2.0 stored still opens, and a program written against it still compiles and runs.
-import { chmodSync, cpSync } from 'node:fs';
+// What each release stored still opens, and programs written against it still run. `npm run check` compiles them.
+import { chmodSync, cpSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { expect, onTestFinished, test } from 'vitest';
+import { keyValueStorage, softwareSigner } from '../src/native/index.js';
 import { fileStorage } from '../src/node.js';
-import * as released from './compatibility/api-0.2.0.js';
+import * as release020 from './compatibility/api-0.2.0.js';
+import * as release030 from './compatibility/api-0.3.0.js';
 import type { Cluster } from './support/cluster.js';
 import { cluster, link, names, newAccount, newPhone, open, refusal } from './support/devices.js';
 import { run, temporaryDirectory } from './support/devices.js';
@@ -12,13 +14,12 @@ import { kindredBin, start } from './support/process.js';
 
 const path = (relative: string) => fileURLToPath(new URL(relative, import.meta.url));
 
-test('a program written against 0.2.0 compiles', async () => {
-  const tsc = run(path('../node_modules/.bin/tsc'), ['--project', path('compatibility')]);
-  expect((await tsc.catch((failure) => failure)).stdout).toBe('');
+test('a program written against 0.2.0 runs', async () => {
+  await expect(release020.run(cluster.url, newAccount(), temporaryDirectory())).resolves.toBeUndefined();
 });
 
-test('a program written against 0.2.0 runs', async () => {
-  await expect(released.run(cluster.url, newAccount(), temporaryDirectory())).resolves.toBeUndefined();
+test('a program written against 0.3.0 runs', async () => {
+  await expect(release030.run(cluster.url, cluster.backend, newAccount())).resolves.toBeUndefined();
 });
 
 /** Runs a copy of a release's cluster until the test ends. */
@@ -45,8 +46,8 @@ test('in a cluster upgraded from 0.1.0, devices take the key type that it accept
   expect([phone.deviceKey!.length, laptop.deviceKey!.length]).toEqual([32, 32]);
 });
 
-test('devices stored by 0.2.0 are still linked, and finish their handoff', async () => {
-  const { url, copy } = await startReleased('0.2.0');
+/** Opens the stored phone and laptop, lets them finish their handoff, and returns the phone. */
+async function resumeStoredDevices(url: string, copy: string) {
   const stored = (name: string) => open(name, { url, storage: fileStorage(join(copy, 'sdk', name)) });
   const [phone, laptop] = [await stored('phone'), await stored('laptop')];
 
@@ -65,9 +66,31 @@ test('devices stored by 0.2.0 are still linked, and finish their handoff', async
     [2, 3],
   ]);
   expect(await laptop.token()).not.toBe('');
+  return phone;
+}
 
+test('devices stored by 0.2.0 are still linked, and finish their handoff', async () => {
+  const { url, copy } = await startReleased('0.2.0');
+  const phone = await resumeStoredDevices(url, copy);
   // The upgrade has not been finalized, so the cluster is at version 2.
   expect((await refusal(phone.signOut())).advice).toMatch(/stays signed in.*upgrade finalize/);
   expect((await refusal(phone.approveRecovery('00'.repeat(16)))).advice).toMatch(/waiting period.*upgrade finalize/);
   expect(await phone.listDevices()).toHaveLength(2);
+});
+
+test('devices stored by 0.3.0 are still linked, in files and in the stores of React Native', async () => {
+  const { url, copy } = await startReleased('0.3.0');
+  await resumeStoredDevices(url, copy);
+  const items = new Map<string, string>(
+    Object.entries(JSON.parse(readFileSync(join(copy, 'sdk/native.json'), 'utf8'))),
+  );
+  const store = {
+    getItem: items.get.bind(items),
+    setItem: items.set.bind(items),
+    removeItem: items.delete.bind(items),
+  };
+  const native = await open('native', { url, storage: keyValueStorage(store), signer: softwareSigner(store) });
+  expect(native.state.session).toMatchObject({ account: 'ivan', role: 'primary' });
+  await native.signOut();
+  expect(native.state.signedOut?.reason).toBe('SELF_LOGOUT');
 });

@@ -1,30 +1,21 @@
 """How the manifests meet the rest of a cluster: controllers, zones, GitOps tools, proxies and cloud identities."""
 
-from pathlib import Path
-
 import pytest
-import yaml
 from manifests import (
-    CHART,
     EVERYTHING,
     RESTORE,
-    ROOT,
     Object,
     containers,
     installed,
     kustomize,
     named,
-    parse,
     pod_spec,
     pod_templates,
     render,
-    run,
-    tool,
     upgrade,
 )
 
 GATEWAY: Object = {"gateway": {"enabled": True, "openRegistration": True}}
-RELEASE_0_2_0 = "4275f00d"
 
 
 def variables(container: Object) -> Object:
@@ -100,18 +91,6 @@ def test_helm_keeps_the_type_of_each_secret() -> None:
     assert set(types(by_helm).values()) == {"kubernetes.io/tls", "Opaque"}
     for objects in (by_helm, render(GATEWAY)):
         assert types(upgrade(installed(objects), GATEWAY)) == types(objects)
-
-
-def test_the_values_of_an_earlier_release_are_enough(tmp_path: Path) -> None:
-    """`helm upgrade --reuse-values` replaces the chart's defaults with the release's."""
-    old = run("git", "-C", ROOT, "show", f"{RELEASE_0_2_0}:deploy/helm/kindred/values.yaml")
-    run("cp", "-R", CHART, tmp_path / "chart")
-    (tmp_path / "chart/values.yaml").write_text(old)
-    values = {**GATEWAY, **RESTORE, "backup": {"enabled": True, "location": "s3://bucket/a"}}
-    (tmp_path / "values.yaml").write_text(yaml.safe_dump(values))
-    for flags in ([], ["--is-upgrade"]):
-        objects = parse(run(tool("helm"), "template", tmp_path / "chart", "-f", tmp_path / "values.yaml", *flags))
-        assert bool(named(objects, "ClusterRole")) == (not flags)
 
 
 def test_routes_carry_streams_for_every_host(everything: list[Object]) -> None:

@@ -99,6 +99,21 @@ mod tests {
     }
 
     #[test]
+    fn files_of_release_0_3_0_give_the_counts_that_it_reported() {
+        let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/0.3.0");
+        let reported = fs::read_to_string(fixtures.join("expected/health.jsonl")).unwrap();
+        let reported: Snapshot = serde_json::from_str(&reported).unwrap();
+        assert!(!reported.segments.is_empty() && !reported.operator_actions.is_empty());
+        let period = reported.taken_at_ms - 1_000 * u64::from(reported.window_seconds)..reported.taken_at_ms;
+        let parts = reported.nodes_reporting.iter().flat_map(|node| {
+            let (files, history) = HealthFiles::load(&fixtures.join("cluster").join(node).join("data"));
+            assert_eq!(history.records().keys().map(file_name).collect::<BTreeSet<_>>(), files.names);
+            history.by_node(period.clone())
+        });
+        assert_eq!(kindred_health::history::combine(parts, &period), reported);
+    }
+
+    #[test]
     fn files_follow_the_history_and_a_damaged_one_costs_only_itself() {
         let dir = tempfile::tempdir().unwrap();
         let (mut files, mut history) = HealthFiles::load(dir.path());

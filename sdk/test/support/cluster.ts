@@ -6,6 +6,7 @@ export interface Cluster {
   url: string;
   tls: string;
   nodes: { name: string; gateway: string; web: string; pid: number }[];
+  backend: { urls: string[]; key: string };
 }
 
 declare module 'vitest' {

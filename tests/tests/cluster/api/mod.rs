@@ -1,5 +1,5 @@
 mod admission;
-mod backend;
+pub mod backend;
 mod errors;
 mod handoff;
 mod openssl;

@@ -32,7 +32,7 @@ impl Fixtures {
         std::fs::read_to_string(self.path(name)).unwrap().trim().to_owned()
     }
 
-    /// The release's own answers to a `ctl` command, one per account.
+    /// The release's own output, such as that of a `ctl` command for each account.
     pub fn answers(&self, command: &str) -> Vec<Value> {
         let text = self.text(&format!("expected/{command}.jsonl"));
         text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
@@ -50,6 +50,16 @@ impl Fixtures {
 
     pub fn json(&self, dev: &DevCluster, command: &str) -> Value {
         json_output(&self.run(dev, command))
+    }
+
+    /// Compares what both an import and a restore keep of each account, and one more key.
+    pub fn assert_accounts(&self, dev: &DevCluster, other_key: &str) {
+        for expected in self.answers("show") {
+            let actual = self.json(dev, &format!("ctl account {} show", expected["account"].as_str().unwrap()));
+            for key in ["home_region", "sessions", "companions", "companion_limit", other_key] {
+                assert_eq!(actual[key], expected[key], "{key} of {actual}");
+            }
+        }
     }
 
     #[track_caller]
@@ -92,11 +102,16 @@ pub fn assert_contains(actual: &Value, expected: &Value, ignored: &[&str]) {
 
 /// Starts the fixtures' cluster on free ports.
 pub async fn start(fixtures: &Fixtures) -> DevCluster {
+    start_with(fixtures, &[]).await
+}
+
+pub async fn start_with(fixtures: &Fixtures, flags: &[&str]) -> DevCluster {
     // Nodes first try the addresses in their stored registry. Hold those, so that no other test's listener gets them.
     for listen in StoredLayout::read(&fixtures.path("cluster")).unwrap().unwrap().addresses {
         if let Ok(listener) = TcpListener::bind(listen.node).await {
             tokio::spawn(async move { while listener.accept().await.is_ok() {} });
         }
     }
-    DevCluster::start(&["--port", "0", "--data", fixtures.path("cluster").to_str().unwrap()]).await.unwrap()
+    let data = fixtures.path("cluster");
+    DevCluster::start(&[&["--port", "0", "--data", data.to_str().unwrap()], flags].concat()).await.unwrap()
 }

@@ -1,9 +1,12 @@
 //! What each release wrote still opens, and programs written against its client still run.
 
 mod fixtures;
+mod partial_placement;
 mod programs;
+mod restore;
 mod version_1;
 mod version_2;
+mod version_3;
 
 use std::sync::Arc;
 
@@ -12,13 +15,13 @@ use kindred_client::{Client, Gateway, Verdict, env};
 use kindred_core::env::{Clock, Env};
 use kindred_tests::cluster::make_certificates;
 use kindred_tests::dev::DevCluster;
-use kindred_tests::{REGIONS, kindred, run_test};
+use kindred_tests::{REGIONS, kindred};
 use kindred_wire::net::Tcp;
 use tokio::net::TcpListener;
 
 use self::fixtures::{Fixtures, assert_contains};
 
-const RELEASES: [&str; 2] = ["0.1.0", "0.2.0"];
+const RELEASES: [&str; 3] = ["0.1.0", "0.2.0", "0.3.0"];
 
 /// Checks the accounts, keys and shards that the fixtures of every release have.
 fn assert_content(fixtures: &Fixtures, dev: &DevCluster) {
@@ -65,36 +68,6 @@ fn assert_configuration_is_valid(fixtures: &Fixtures) {
     }
 }
 
-#[tokio::test]
-async fn released_exports_are_imported() {
-    for release in RELEASES {
-        assert_export_is_imported(release).await;
-    }
-}
-
-async fn assert_export_is_imported(release: &str) {
-    run_test(async {
-        let fixtures = Fixtures::copy(release);
-        let dev = DevCluster::start(&["--port", "0"]).await.unwrap();
-        let summary = fixtures.json(&dev, "ctl import accounts.export");
-        let accounts = fixtures.answers("show").len();
-        // The first release does not export the deleted account.
-        let deleted = usize::from(release != RELEASES[0]);
-        assert!(summary["installed"] == accounts && summary["deleted"] == deleted, "{summary}");
-        assert_eq!(summary["accounts"], accounts + deleted);
-        for expected in fixtures.answers("show") {
-            let actual = fixtures.json(&dev, &format!("ctl account {} show", expected["account"].as_str().unwrap()));
-            for key in ["home_region", "sessions", "companions", "companion_limit", "set_version"] {
-                assert_eq!(actual[key], expected[key], "{key} of {actual}");
-            }
-        }
-        let why = fixtures.json(&dev, &format!("ctl account alice why {}", fixtures.session("alice-laptop")));
-        assert!(why.to_string().contains("USER_UNLINKED_FROM_PRIMARY"), "{why}");
-        dev.stop().await.unwrap();
-    })
-    .await;
-}
-
 /// A clock that stands still at this Unix time in milliseconds.
 struct StoppedClock(u64);
 
@@ -110,12 +83,14 @@ impl Clock for StoppedClock {
 
 #[tokio::test]
 async fn released_gateway_state_decides_without_a_node() {
-    for release in RELEASES {
-        assert_gateway_state_decides(&Fixtures::copy(release)).await;
+    // Two unlinked sessions and two of a deleted account, and from 0.3.0 on three more primaries.
+    let revoked: [usize; RELEASES.len()] = [4, 4, 7];
+    for (release, revoked) in RELEASES.into_iter().zip(revoked) {
+        assert_gateway_state_decides(&Fixtures::copy(release), revoked).await;
     }
 }
 
-async fn assert_gateway_state_decides(fixtures: &Fixtures) {
+async fn assert_gateway_state_decides(fixtures: &Fixtures, revoked: usize) {
     let an_hour_later_s = fixtures.text("expected/time").parse::<u64>().unwrap() + 3_600;
     let env = Env { clock: Arc::new(StoppedClock(an_hour_later_s * 1_000)), ..env::real() };
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -130,5 +105,5 @@ async fn assert_gateway_state_decides(fixtures: &Fixtures) {
     };
     assert_eq!(check("alice-tablet"), Ok(fixtures.session("alice-tablet")));
     assert_eq!(check("alice-desktop"), Err(fixtures.session("alice-desktop")));
-    assert_eq!(gateway.status().revoked, 4, "two unlinked sessions and two of a deleted account");
+    assert_eq!(gateway.status().revoked, revoked);
 }

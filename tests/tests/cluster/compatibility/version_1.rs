@@ -1,11 +1,12 @@
-//! Data directories at cluster version 1, before and after the upgrade is finalized.
+//! Data directories at cluster version 1, before and after the upgrade is finalized, and a backup from before.
 
 use kindred_tests::dev::DevCluster;
-use kindred_tests::{REGIONS, kindred, run_long_test};
+use kindred_tests::{kindred, run_long_test};
 
 use super::assert_content;
-use super::fixtures::{Fixtures, start};
-use crate::support::{json_output, wait_for};
+use super::fixtures::{Fixtures, copy_dir, start};
+use super::restore::start_restored;
+use crate::support::wait_for;
 
 fn assert_p256_keys_are_refused(fixtures: &Fixtures, dev: &DevCluster, advice: &str) {
     for command in [
@@ -31,13 +32,15 @@ fn assert_p256_keys_work(fixtures: &Fixtures, dev: &DevCluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn released_data_directories_open_and_finalize() {
+async fn released_data_directories_open_and_are_backed_up_and_finalized() {
     run_long_test(2, async {
         let fixtures = Fixtures::copy("0.1.0");
         let dev = start(&fixtures).await;
         assert_content(&fixtures, &dev);
         let status = fixtures.json(&dev, "ctl upgrade status");
         assert!(status["cluster_version"] == 1 && status["finalized"] == false, "{status}");
+        fixtures.json(&dev, "ctl backup key --out backup.key");
+        fixtures.json(&dev, "ctl backup save backups --backup-key backup.key");
         let finalize_first = "only after an operator runs `kindred ctl upgrade finalize`";
         assert_p256_keys_are_refused(&fixtures, &dev, finalize_first);
         let key = "026ff03b949241ce1dadd43519e6960e0a85b41a69a05c328103aa2bce1594ca16";
@@ -68,39 +71,11 @@ async fn released_data_directories_open_and_finalize() {
         let dev = DevCluster::start_as(enabled, &["--data", fixtures.path("cluster").to_str().unwrap()]).await.unwrap();
         assert_p256_keys_work(&fixtures, &dev);
         dev.stop().await.unwrap();
-    })
-    .await;
-}
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn released_data_is_backed_up_and_restored_before_finalizing() {
-    run_long_test(2, async {
-        let fixtures = Fixtures::copy("0.1.0");
-        let dev = start(&fixtures).await;
-        fixtures.json(&dev, "ctl backup key --out backup.key");
-        let saved = fixtures.json(&dev, "ctl backup save backups --backup-key backup.key");
-        dev.stop().await.unwrap();
-        for region in REGIONS {
-            std::fs::remove_dir_all(fixtures.path(&format!("cluster/{region}-0/data"))).unwrap();
-        }
-        let mut restore = kindred().unwrap();
-        restore.current_dir(&fixtures.dir).args(["ctl", "backup", "restore", "backups", "--backup-key", "backup.key"]);
-        restore.args(["--config", "cluster/boston-0/kindred.toml", "--output", "json", "--accept-loss"]);
-        let restored = json_output(&restore.arg(saved["cluster"].as_str().unwrap()).output().unwrap());
-        assert!(restored["accounts"] == 9 && restored["cluster_version"] == 1, "{restored}");
-
-        let dev = DevCluster::start(&["--data", fixtures.path("cluster").to_str().unwrap()]).await.unwrap();
-        assert_eq!(fixtures.json(&dev, "ctl upgrade status")["cluster_version"], 1, "a rollback is still possible");
-        for expected in fixtures.answers("show") {
-            let actual = fixtures.json(&dev, &format!("ctl account {} show", expected["account"].as_str().unwrap()));
-            for key in ["home_region", "sessions", "companions", "companion_limit", "locked"] {
-                assert_eq!(actual[key], expected[key], "{key} of {actual}");
-            }
-        }
-        fixtures.json(&dev, "token --keys devices/alice-tablet.json");
-        fixtures.assert_refused(&dev, "token --keys devices/alice-laptop.json", "USER_UNLINKED_FROM_PRIMARY");
-        fixtures.assert_refused(&dev, "phone --keys devices/another.json register carol", "ACCOUNT_EXISTS");
-        dev.stop().await.unwrap();
+        let lost = Fixtures::copy("0.1.0");
+        copy_dir(&fixtures.path("backups"), &lost.path("backups"));
+        std::fs::copy(fixtures.path("backup.key"), lost.path("backup.key")).unwrap();
+        start_restored(&lost, "backups", 1).await.stop().await.unwrap();
     })
     .await;
 }

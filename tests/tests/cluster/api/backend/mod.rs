@@ -2,7 +2,7 @@
 
 mod accounts;
 mod dev;
-mod receiver;
+pub mod receiver;
 mod tls;
 mod webhooks;
 
@@ -23,14 +23,14 @@ const PLAINTEXT_NODE: usize = 2;
 
 /// A client that sends what `curl -d` would.
 #[derive(Clone)]
-struct Backend {
+pub struct Backend {
     http: reqwest::Client,
     url: String,
     key: String,
 }
 
 impl Backend {
-    fn new(url: &str, key: &str, ca: &[u8]) -> Self {
+    pub fn new(url: &str, key: &str, ca: &[u8]) -> Self {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let trusted = reqwest::Certificate::from_pem_bundle(ca).unwrap();
         let http = reqwest::Client::builder().no_proxy().tls_certs_only(trusted).build().unwrap();
@@ -65,17 +65,17 @@ impl Backend {
         reply
     }
 
-    async fn stream(&self, call: &str, body: Value) -> Lines {
+    pub async fn stream(&self, call: &str, body: Value) -> Lines {
         let response = self.send(call, &body).await;
         assert_eq!(response.headers()["content-type"], "application/x-ndjson", "{response:?}");
         Lines(response, Vec::new())
     }
 }
 
-struct Lines(reqwest::Response, Vec<u8>);
+pub struct Lines(reqwest::Response, Vec<u8>);
 
 impl Lines {
-    async fn next(&mut self) -> Option<Value> {
+    pub async fn next(&mut self) -> Option<Value> {
         loop {
             if let Some(end) = self.1.iter().position(|byte| *byte == b'\n') {
                 return Some(serde_json::from_slice(&self.1.drain(..=end).collect::<Vec<_>>()).unwrap());
