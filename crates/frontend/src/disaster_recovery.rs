@@ -25,12 +25,11 @@ use kindred_wire::shards::Consistency;
 use kindred_wire::status::Failure;
 use kindred_wire::token::signing::thumbprint;
 
-use crate::request::proofs::Proofs;
+use crate::proofs::Proofs;
 use crate::request::reply::{invalid, unexpected};
 use crate::request::submission::{SignedRequest, trusted_submission};
-use crate::revocations::subscribed_shards;
-use crate::routing::ShardRouter;
 use crate::routing::version_checks::VersionChecks;
+use crate::routing::{ShardRouter, subscribed_shards};
 use crate::subsystems::Subsystems;
 use crate::tokens::signing::TokenSigner;
 

@@ -14,22 +14,45 @@
 //! - A shard that fails to answer never results in a claim about a session's state.
 //!
 //! Start with `pairing::approve` and `session::validate`. Each service is one struct in the folder of its subject, and
-//! its fields are the subsystems that it calls. `routing` reaches the shards, `request` checks proofs and builds
-//! submissions, and `admission` decides which calls run under load. `middleware` wraps all services.
+//! its fields are the subsystems that it calls.
+//!
+//! # Layers
+//!
+//! A module imports only from the rows below its own, which `tests/tests/tidy/layers.rs` enforces.
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `middleware`, `multiplex` | What wraps every call; the stream that carries many watches |
+//! | `pairing`, `session` | Tickets and the linking saga; validating, renewing and ending sessions |
+//! | `account`, `admin`, `revocations`, `status` | The services of these names |
+//! | `events`, `handoff`, `linking` | Events and webhooks; handoffs; rollouts and incidents |
+//! | `disaster_recovery`, `token_issuer` | Repairs after a shard lost entries; issuing a session's token |
+//! | `subsystems` | Builds the rows below, for the constructors of the rows above |
+//! | `health`, `tokens`, `watches` | Counts of pairings; signing keys; when a watch reads |
+//! | `activity`, `proofs`, `suspensions` | When sessions were last used; device proofs; unlinks during an outage |
+//! | `routing` | Reaching the shard of an account or a ticket |
+//! | `admission` | Which calls run under load |
+//! | `deadline`, `request` | The time that a call has left; principals, submissions and parts of replies |
+//! | `log_limiter`, `metrics`, `reflection` | Throttled logging; metric names; gRPC reflection |
 
 mod account;
+mod activity;
 mod admin;
 mod admission;
+mod deadline;
 mod disaster_recovery;
 mod events;
 mod handoff;
+mod health;
 mod linking;
 pub mod log_limiter;
 pub mod metrics;
 pub mod middleware;
+mod multiplex;
 #[cfg(kindred_mutants)]
 mod mutants;
 mod pairing;
+mod proofs;
 pub mod reflection;
 mod request;
 mod revocations;
@@ -37,6 +60,8 @@ mod routing;
 mod session;
 mod status;
 mod subsystems;
+mod suspensions;
+mod token_issuer;
 pub mod tokens;
 mod watches;
 
@@ -81,21 +106,21 @@ use crate::admin::placement::PlacementService;
 use crate::events::EventsService;
 pub use crate::events::webhooks::{WebhookEndpoint, WebhookSender};
 use crate::handoff::HandoffService;
+pub use crate::health::history::HealthHistory;
 use crate::linking::LinkingService;
 use crate::linking::controller::RolloutController;
 use crate::middleware::operator_log::Logged;
 use crate::middleware::router::Services;
+use crate::multiplex::WatchesService;
 use crate::pairing::PairingService;
 use crate::revocations::RevocationsService;
 use crate::session::SessionService;
 use crate::session::nonces::NoncesService;
 use crate::status::detector::Detector;
-pub use crate::status::history::HealthHistory;
 use crate::status::{InspectionService, StatusService};
 use crate::subsystems::Subsystems;
 use crate::tokens::keys::KeysService;
 use crate::tokens::signing::{NoVault, TokenSigner};
-use crate::watches::multiplex::WatchesService;
 
 /// Maximum size of an import request, which only operators can send.
 pub const IMPORT_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -175,7 +200,7 @@ pub fn frontend(
     limits: ServiceLimits,
 ) -> Frontend {
     metrics::describe();
-    let shared = &Subsystems::new(shards, failpoints, env, signing, &limits);
+    let shared = &Subsystems::new(shards, failpoints, env, signing, &limits.admission);
     // tonic applies the size limit both before and after decompression. Its servers have no common trait for this.
     macro_rules! server {
         ($server:ident, $service:expr) => {
@@ -207,7 +232,7 @@ pub fn frontend(
         .with(server!(StatusServer, StatusService::new(shared)))
         .with(server!(InspectionServer, InspectionService::new(shared)))
         .with(server!(HandoffServer, HandoffService::new(shared)))
-        .with(server!(KeysServer, KeysService::new(shared)));
+        .with(server!(KeysServer, KeysService::new(&shared.router, &shared.signer)));
     let history = shared.monitor.history.clone();
     let tasks = join3(RolloutController::new(shared).run(), Detector::new(shared).run(), history.clone().run());
     let webhooks = Arc::new(WebhookSender::new(shared));

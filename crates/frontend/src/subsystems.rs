@@ -6,17 +6,16 @@ use std::sync::Arc;
 use kindred_core::env::Env;
 use kindred_wire::shards::{FailpointHook, Shards};
 
-use crate::ServiceLimits;
+use crate::activity::ActivityReporter;
 use crate::admission::Admission;
-use crate::request::proofs::Proofs;
+use crate::health::cluster::ClusterHealth;
+use crate::health::monitor::Monitor;
+use crate::proofs::Proofs;
 use crate::routing::ShardRouter;
 use crate::routing::accounts::AccountRouter;
 use crate::routing::metadata::Metadata;
 use crate::routing::version_checks::VersionChecks;
-use crate::session::activity::ActivityReporter;
-use crate::session::suspensions::Suspensions;
-use crate::status::cluster::ClusterHealth;
-use crate::status::monitor::Monitor;
+use crate::suspensions::Suspensions;
 use crate::tokens::signing::TokenSigner;
 use crate::watches::freshness::ShardMonitors;
 
@@ -44,9 +43,9 @@ impl Subsystems {
         failpoints: Arc<dyn FailpointHook>,
         env: Env,
         signer: Arc<TokenSigner>,
-        limits: &ServiceLimits,
+        admission: &kindred_admission::Config,
     ) -> Self {
-        let admission = Arc::new(Admission::new(&shards, &limits.admission, &env));
+        let admission = Arc::new(Admission::new(&shards, admission, &env));
         let monitor = Monitor::start(&shards, &env);
         let router = Arc::new(ShardRouter::new(&shards, &env, &admission));
         let health = Arc::new(ClusterHealth::new(&env, &router, &monitor));

@@ -1,49 +1,27 @@
-//! The layers of `kindred-replica`, which its `lib.rs` describes.
+//! The layers of `kindred-replica` and `kindred-frontend`. The table in each `lib.rs` defines them.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use crate::{assert_no_problems, files, without_comment};
+use crate::{assert_no_problems, files, root, without_comment};
 
-const SOURCES: &str = "crates/replica/src";
-
-/// The top-level modules, highest layer first. A module may import only from later rows, so none is part of a cycle.
-const LAYERS: &[&[&str]] = &[
-    &["replicas"],
-    &["peer_service"],
-    &["readiness", "backup"],
-    &["restore"],
-    &["lifecycle", "disaster_recovery"],
-    &["leader"],
-    &["cluster"],
-    &["routing"],
-    &["host"],
-    &["replica"],
-    &["raft"],
-    &["state", "transport"],
-    &["identity"],
-    &["error", "failpoints"],
-    &["base", "metrics"],
-];
+const REPLICA: &str = "crates/replica/src";
+const FRONTEND: &str = "crates/frontend/src";
 
 /// The crate root, and the modules that a normal build does not contain.
 const OUTSIDE_LAYERS: [&str; 4] = ["lib", "fuzz", "golden", "mutants"];
 
 #[test]
-fn replica_modules_import_only_from_lower_layers() {
-    let sources = files(SOURCES, "rs");
-    let found: BTreeSet<_> = sources.iter().map(|(path, _)| module_path(path).swap_remove(0)).collect();
-    let listed: BTreeSet<_> = LAYERS.concat().into_iter().chain(OUTSIDE_LAYERS).collect();
-    assert_eq!(found, listed, "LAYERS must list every top-level module of {SOURCES}");
-    assert_no_problems(sources.iter().flat_map(|(path, text)| forbidden_imports(path, text)).collect());
-}
-
-#[test]
-fn replica_documents_its_layers() {
-    let (_, text) = files(SOURCES, "rs").into_iter().find(|(path, _)| path.ends_with("src/lib.rs")).unwrap();
-    let rows = text.lines().filter_map(|line| line.strip_prefix("//! | `")?.split_once("` |"));
-    let documented: Vec<Vec<_>> = rows.map(|(modules, _)| modules.split("`, `").collect()).collect();
-    assert_eq!(documented, LAYERS);
+fn modules_import_only_from_lower_layers() {
+    for directory in [REPLICA, FRONTEND] {
+        let layers = documented_layers(directory);
+        let sources = files(directory, "rs");
+        let mut found: BTreeSet<_> = sources.iter().map(|(path, _)| module_path(path).swap_remove(0)).collect();
+        found.retain(|module| !OUTSIDE_LAYERS.contains(module));
+        let listed: BTreeSet<_> = layers.iter().flatten().map(String::as_str).collect();
+        assert_eq!(found, listed, "the table in {directory}/lib.rs must list every top-level module");
+        assert_no_problems(sources.iter().flat_map(|(path, text)| forbidden_imports(&layers, path, text)).collect());
+    }
 }
 
 #[test]
@@ -60,19 +38,30 @@ fn layer_lint_finds_every_way_to_name_another_module() {
         ("raft/mod.rs", "mod tests {\n    use super::*;\n}", false),
         ("state/mod.rs", "use crate::transport::frames::Frame;", true),
     ] {
-        let problems = forbidden_imports(&Path::new(SOURCES).join(file), code);
+        let problems = forbidden_imports(&documented_layers(REPLICA), &Path::new(REPLICA).join(file), code);
         assert_eq!(!problems.is_empty(), is_forbidden, "{file}: {code}");
     }
 }
 
+/// The top-level modules, highest layer first. A module may import only from later rows, so none is part of a cycle.
+fn documented_layers(directory: &str) -> Vec<Vec<String>> {
+    let text = std::fs::read_to_string(root().join(directory).join("lib.rs")).unwrap();
+    let rows = text.lines().filter_map(|line| line.strip_prefix("//! | `")?.split_once("` |"));
+    rows.map(|(modules, _)| modules.split("`, `").map(str::to_owned).collect()).collect()
+}
+
 /// The names of the modules from the crate root down to the file.
 fn module_path(file: &Path) -> Vec<&str> {
-    let parts = file.strip_prefix(SOURCES).unwrap().iter().map(|part| part.to_str().unwrap().trim_end_matches(".rs"));
+    let parts = file
+        .iter()
+        .skip_while(|part| *part != "src")
+        .skip(1)
+        .map(|part| part.to_str().unwrap().trim_end_matches(".rs"));
     parts.filter(|part| *part != "mod").collect()
 }
 
-fn forbidden_imports(file: &Path, text: &str) -> Vec<String> {
-    let layer = |module: &str| LAYERS.iter().position(|row| row.contains(&module));
+fn forbidden_imports(layers: &[Vec<String>], file: &Path, text: &str) -> Vec<String> {
+    let layer = |module: &str| layers.iter().position(|row| row.iter().any(|name| name == module));
     let modules = module_path(file);
     let Some(own) = layer(modules[0]) else { return Vec::new() };
     let mut problems = Vec::new();

@@ -10,21 +10,21 @@ use kindred_core::cluster::features::Feature;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::{AccountId, AccountRecoveryId, PublicKey, SessionId};
 use kindred_core::limits::{ACCOUNT_RECOVERY_WAIT_MS_MAX, ACCOUNT_RECOVERY_WAIT_MS_MIN};
-use kindred_core::model::{Account, Rejection};
+use kindred_core::model::Rejection;
 use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::outcome::Outcome;
 use kindred_wire::caller::LOGIN_AGE_METADATA;
 use kindred_wire::convert;
 use kindred_wire::pb::account::v1 as pb;
 use kindred_wire::pb::account::v1::complete_recovery_reply::Outcome as Progress;
-use kindred_wire::pb::session::v1::PendingRecovery;
 use kindred_wire::reason::Reason;
 use kindred_wire::status::{Failure, WHY};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use crate::linking::incident::{Confirmation, Incidents};
-use crate::request::proofs::Proofs;
+use crate::proofs::Proofs;
+use crate::request::listing::recovery_to_proto;
 use crate::request::reply::{NonceResult, invalid, reply, unexpected};
 use crate::request::submission::SignedRequest;
 use crate::routing::ShardRouter;
@@ -104,7 +104,7 @@ impl AccountRecoveryService {
         let submission = signed.submission(Command::AccountRecovery { account: account.clone(), step });
         match self.accounts.submit(&account, &request.home_region, submission).await? {
             (Outcome::AccountRecovery(Some(recovery)), committed) => {
-                let recovery = Some(to_proto(&recovery, committed.shard_time_ms));
+                let recovery = Some(recovery_to_proto(&recovery, committed.shard_time_ms));
                 Ok((pb::StartRecoveryReply { recovery }, committed.nonce))
             }
             _ => Err(unexpected()),
@@ -258,23 +258,7 @@ fn recovered(session: SessionId, auth_epoch: u64, home_region: &str) -> Progress
 
 fn unfinished(recovery: Option<&AccountRecovery>, now_ms: u64) -> Progress {
     match recovery {
-        Some(waiting) if !waiting.has_objection => Progress::Waiting(to_proto(waiting, now_ms)),
+        Some(waiting) if !waiting.has_objection => Progress::Waiting(recovery_to_proto(waiting, now_ms)),
         _ => Progress::None(pb::NoRecovery { objected: recovery.is_some() }),
-    }
-}
-
-/// The notice for the account's devices, at shard time `now_ms`.
-pub(crate) fn pending_recovery(account: &Account, now_ms: u64) -> Option<PendingRecovery> {
-    account.pending_account_recovery(now_ms).map(|recovery| to_proto(recovery, now_ms))
-}
-
-fn to_proto(recovery: &AccountRecovery, now_ms: u64) -> PendingRecovery {
-    PendingRecovery {
-        id: convert::raw(recovery.id.as_bytes()),
-        device: Some(convert::device(&recovery.device)),
-        end_companions: recovery.end_companions,
-        ready_in_ms: recovery.ready_at_ms.saturating_sub(now_ms),
-        expires_in_ms: recovery.expires_at_ms.saturating_sub(now_ms),
-        started_wall_ms: recovery.started_wall_ms,
     }
 }

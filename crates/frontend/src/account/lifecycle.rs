@@ -14,14 +14,14 @@ use kindred_wire::status::{Failure, WHY};
 use tonic::{Request, Response, Status};
 
 use super::account_recovery::recovery_id;
+use crate::health::counting::sessions::SessionCall;
+use crate::health::monitor::Monitor;
 use crate::linking::incident::{Confirmation, Incidents};
 use crate::request::principal::RequestPrincipal;
 use crate::request::reply::{NonceResult, feed_position, invalid, reply, unexpected};
 use crate::routing::ShardRouter;
 use crate::routing::accounts::AccountRouter;
 use crate::routing::version_checks::VersionChecks;
-use crate::status::counting::sessions::SessionCall;
-use crate::status::monitor::Monitor;
 use crate::subsystems::Subsystems;
 
 pub(crate) struct LifecycleService {

@@ -19,12 +19,13 @@ use tonic::{Request, Response, Status};
 use self::manage::AccountManager;
 use self::register::Registrar;
 use crate::linking::incident::Confirmation;
+use crate::request::listing::pending_recovery;
 use crate::request::principal::require_operator;
 use crate::request::reply::{reply, saturating_u32};
 use crate::routing::ShardRouter;
 use crate::routing::accounts::AccountRouter;
-use crate::session::suspensions::{Suspensions, without_request};
 use crate::subsystems::Subsystems;
+use crate::suspensions::{Suspensions, without_request};
 
 pub(crate) struct AccountService {
     router: Arc<ShardRouter>,
@@ -130,7 +131,7 @@ impl AccountService {
             moves: Some(migration_status(&self.router, &account, &read)),
             past: account.audit_trail.iter().map(audit::record_change).collect(),
             suspensions: self.suspensions.pending(&id).await,
-            recovery: account_recovery::pending_recovery(&account, read.shard_time_ms),
+            recovery: pending_recovery(&account, read.shard_time_ms),
         })
     }
 }

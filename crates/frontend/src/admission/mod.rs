@@ -30,8 +30,8 @@ use kindred_wire::shards::{ShardError, Shards, may_linger};
 use kindred_wire::status::{Failure, SCOPE, WHY};
 use tokio::time::Instant;
 
+use crate::deadline;
 use crate::metrics;
-use crate::middleware::deadline;
 
 /// The queue and the limits of a node that has admission control turned on.
 struct Controls {

@@ -14,7 +14,7 @@ use kindred_wire::shards::Consistency;
 use kindred_wire::status::Failure;
 
 use super::buffer::ReportBuffer;
-use crate::request::proofs::Proofs;
+use crate::proofs::Proofs;
 use crate::request::reply::{NonceResult, unexpected};
 use crate::request::submission::SignedRequest;
 use crate::routing::ShardRouter;

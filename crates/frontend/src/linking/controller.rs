@@ -16,11 +16,11 @@ use kindred_wire::shards::Consistency;
 use kindred_wire::status::Failure;
 
 use super::progress::{Decision, assess_rollout};
+use crate::health::cluster::ClusterHealth;
 use crate::metrics;
 use crate::request::submission::cluster_submission;
 use crate::routing::ShardRouter;
 use crate::routing::metadata::Metadata;
-use crate::status::cluster::ClusterHealth;
 use crate::subsystems::Subsystems;
 
 const INTERVAL: Duration = Duration::from_secs(1);

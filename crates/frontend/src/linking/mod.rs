@@ -29,11 +29,11 @@ use tonic::{Request, Response, Status};
 
 use self::convert::{decode_action, decode_plan, incident_to_proto, policy_to_proto, refusal, rollout_to_proto};
 use self::progress::assess_rollout;
+use crate::health::cluster::ClusterHealth;
 use crate::request::principal::require_operator;
 use crate::routing::ShardRouter;
 use crate::routing::metadata::Metadata;
 use crate::routing::version_checks::VersionChecks;
-use crate::status::cluster::ClusterHealth;
 use crate::subsystems::Subsystems;
 
 /// How long GetLinking waits for the metadata shard before it answers from an older copy.

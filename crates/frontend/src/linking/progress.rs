@@ -5,7 +5,7 @@ use kindred_health::guardrail::{Breach, Counts, StagePlan, assess};
 use kindred_health::outcome::Outcome;
 use kindred_wire::pb::admin::v1::{OutcomeComparison, RolloutProgress};
 
-use crate::status::cluster::ClusterHealth;
+use crate::health::cluster::ClusterHealth;
 
 #[derive(Clone, Copy)]
 pub(super) enum Decision {

@@ -23,8 +23,8 @@ use tonic::server::NamedService;
 use tower::Service;
 
 use super::authz::{Authorizer, unknown_method};
-use super::deadline;
 pub use super::error_details::ResponseBody;
+use crate::deadline;
 use crate::metrics;
 
 /// The most frequent methods. Their handlers read no request extensions, so none are allocated.

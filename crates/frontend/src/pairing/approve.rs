@@ -21,13 +21,13 @@ use kindred_wire::status::Failure;
 
 use super::annotations::Annotator;
 use super::tickets::Tickets;
+use crate::health::counting::callers::Caller;
+use crate::health::counting::calls::TrackedCall;
+use crate::health::monitor::Monitor;
 use crate::metrics;
 use crate::request::reply::{NonceResult, invalid, unexpected};
 use crate::request::submission::SignedRequest;
 use crate::routing::accounts::AccountRouter;
-use crate::status::counting::callers::Caller;
-use crate::status::counting::calls::TrackedCall;
-use crate::status::monitor::Monitor;
 use crate::subsystems::Subsystems;
 
 /// The failpoint reached after a ticket is approved and before the new session is committed.

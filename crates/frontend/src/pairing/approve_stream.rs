@@ -19,9 +19,9 @@ use tokio::time::{Instant, timeout_at};
 use tonic::{Status, Streaming};
 
 use super::approve::ApprovalSaga;
+use crate::health::counting::callers::Caller;
 use crate::metrics;
 use crate::request::reply::{NonceResult, invalid};
-use crate::status::counting::callers::Caller;
 
 /// Maximum approvals in flight per stream. At the limit, the stream stops reading requests.
 const IN_FLIGHT_MAX: usize = 1_024;

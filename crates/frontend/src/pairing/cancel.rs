@@ -18,7 +18,7 @@ use kindred_wire::status::Failure;
 use super::annotations::Annotator;
 use super::approve::{linked_message, outcome_to_result};
 use super::tickets::Tickets;
-use crate::request::proofs::Proofs;
+use crate::proofs::Proofs;
 use crate::request::reply::{NonceResult, unexpected};
 use crate::request::submission::SignedRequest;
 use crate::routing::accounts::AccountRouter;

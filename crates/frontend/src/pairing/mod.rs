@@ -30,11 +30,11 @@ use self::scan::Scanner;
 use self::tickets::Tickets;
 use self::watch_ticket::TicketWatcher;
 use crate::admission::open::Origin;
+use crate::health::counting::callers::Caller;
+use crate::health::counting::calls::TrackedCall;
+use crate::health::monitor::Monitor;
 use crate::request::reply::{NonceResult, reply};
 use crate::request::submission::SignedRequest;
-use crate::status::counting::callers::Caller;
-use crate::status::counting::calls::TrackedCall;
-use crate::status::monitor::Monitor;
 use crate::subsystems::Subsystems;
 
 pub(crate) struct PairingService {

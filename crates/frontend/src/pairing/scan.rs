@@ -21,12 +21,12 @@ use super::observation::{self, Observation};
 use super::tickets::Tickets;
 use crate::admission::Admission;
 use crate::admission::scan::ScanAttempt;
-use crate::request::proofs::Proofs;
+use crate::health::counting::calls::TrackedCall;
+use crate::proofs::Proofs;
 use crate::request::reply::{NonceResult, invalid, saturating_u32, unexpected};
 use crate::request::submission::SignedRequest;
 use crate::routing::ShardRouter;
 use crate::routing::accounts::AccountRouter;
-use crate::status::counting::calls::TrackedCall;
 use crate::subsystems::Subsystems;
 
 /// How long after an account migration the former home region is searched for a code. It covers a ticket's lifetime

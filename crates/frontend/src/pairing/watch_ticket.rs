@@ -38,11 +38,11 @@ use super::early_link;
 use super::offer::ticket_offer;
 use super::region_outage::RegionOutages;
 use super::tickets::{TicketRead, Tickets};
-use crate::request::proofs::Proofs;
+use crate::proofs::Proofs;
 use crate::request::reply::{NonceResult, invalid};
 use crate::routing::ShardRouter;
 use crate::subsystems::Subsystems;
-use crate::tokens::issuer::{FirstToken, TokenIssuer};
+use crate::token_issuer::{FirstToken, TokenIssuer};
 use crate::watches::freshness::ShardMonitors;
 use crate::watches::subscription::{Subscription, Wake};
 

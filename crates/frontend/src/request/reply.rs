@@ -2,9 +2,10 @@
 
 use kindred_core::disaster_recovery::incarnation;
 use kindred_core::state_machine::outcome::CommitResult;
-use kindred_wire::pb::session::v1::{Position, ShardPosition};
+use kindred_wire::pb::session::v1::validate_reply::Verdict;
+use kindred_wire::pb::session::v1::{Position, ShardPosition, Undetermined, ValidateReply};
 use kindred_wire::reason::Reason;
-use kindred_wire::status::Failure;
+use kindred_wire::status::{Failure, RETRY_AFTER_MS};
 use kindred_wire::{convert, nonce};
 use tonic::{Response, Status};
 
@@ -38,4 +39,13 @@ pub(crate) fn feed_position(committed: &CommitResult) -> Option<ShardPosition> {
 
 pub(crate) fn saturating_u32(len: usize) -> u32 {
     u32::try_from(len).unwrap_or(u32::MAX)
+}
+
+pub(crate) fn no_verdict(reason: Reason, retry_after_ms: Option<u64>) -> Verdict {
+    let retry_after_ms = retry_after_ms.unwrap_or(RETRY_AFTER_MS);
+    Verdict::Undetermined(Undetermined { retry_after_ms, reason: reason.proto().into() })
+}
+
+pub(crate) fn undetermined(reason: Reason, retry_after_ms: Option<u64>) -> ValidateReply {
+    ValidateReply { verdict: Some(no_verdict(reason, retry_after_ms)), ..ValidateReply::default() }
 }

@@ -15,9 +15,9 @@ use kindred_wire::status::Failure;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{decode_position, subscribed_shards};
+use super::decode_position;
 use crate::request::reply::invalid;
-use crate::routing::ShardRouter;
+use crate::routing::{ShardRouter, subscribed_shards};
 use crate::subsystems::Subsystems;
 
 /// Maximum wait that a caller may request.

@@ -36,10 +36,10 @@ use kindred_wire::shards::{Consistency, ReadResult, ShardError};
 use kindred_wire::status::Failure;
 use tonic::{Status, Streaming};
 
+use super::decode_position;
 use super::feed_reads::{FeedRead, FeedReads};
-use super::{decode_position, subscribed_shards};
 use crate::request::reply::{invalid, position_to_proto};
-use crate::routing::ShardRouter;
+use crate::routing::{ShardRouter, subscribed_shards};
 use crate::subsystems::Subsystems;
 use crate::tokens::signing::TokenSigner;
 

@@ -4,7 +4,6 @@ mod await_acks;
 pub(crate) mod feed;
 mod feed_reads;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use kindred_core::id::ShardId;
@@ -13,14 +12,12 @@ use kindred_wire::pb::edge::v1 as pb;
 use kindred_wire::pb::edge::v1::watch_request::Message;
 use kindred_wire::pb::session::v1::{Position, ShardPosition};
 use kindred_wire::routing::subscribers::LogPosition;
-use kindred_wire::status::Failure;
 use tonic::{Request, Response, Status, Streaming};
 
 use self::await_acks::AckCounter;
 use self::feed::{Feed, FeedState, FeedStream};
 use crate::disaster_recovery::Repairs;
 use crate::request::reply::invalid;
-use crate::routing::ShardRouter;
 use crate::subsystems::Subsystems;
 
 pub(crate) struct RevocationsService {
@@ -54,21 +51,6 @@ impl pb::revocations_server::Revocations for RevocationsService {
     async fn remind(&self, request: Request<pb::RemindRequest>) -> Result<Response<pb::RemindReply>, Status> {
         let gateway = request.extensions().get::<Caller>().map(|caller| caller.name.clone()).unwrap_or_default();
         Ok(Response::new(self.repairs.replay_revocations(&gateway, request.into_inner()).await?))
-    }
-}
-
-/// Validates the requested shards. An empty list means all shards that hold sessions.
-pub(crate) fn subscribed_shards(router: &ShardRouter, requested: &[u32]) -> Result<BTreeSet<ShardId>, Failure> {
-    let map = router.shards().map();
-    let all: BTreeSet<_> = map.shards().into_iter().filter(|(_, region)| region.is_some()).map(|(id, _)| id).collect();
-    if requested.is_empty() {
-        return Ok(all);
-    }
-    let requested: BTreeSet<_> = requested.iter().copied().map(ShardId).collect();
-    if requested.is_subset(&all) {
-        Ok(requested)
-    } else {
-        Err(invalid("shards").expecting(kindred_wire::expected::one_of(all)))
     }
 }
 

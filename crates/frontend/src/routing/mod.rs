@@ -8,6 +8,7 @@ pub(crate) mod metadata;
 pub(crate) mod unreachable_shards;
 pub(crate) mod version_checks;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -128,5 +129,20 @@ pub(crate) async fn query_nearest(shards: &dyn Shards, shard: ShardId, query: Qu
     match shards.has_replica(shard) {
         true => read.now_or_never()?.ok(),
         false => tokio::time::timeout(REMOTE_READ_TIMEOUT, read).await.ok()?.ok(),
+    }
+}
+
+/// Validates the requested shards. An empty list means all shards that hold sessions.
+pub(crate) fn subscribed_shards(router: &ShardRouter, requested: &[u32]) -> Result<BTreeSet<ShardId>, Failure> {
+    let map = router.shards().map();
+    let all: BTreeSet<_> = map.shards().into_iter().filter(|(_, region)| region.is_some()).map(|(id, _)| id).collect();
+    if requested.is_empty() {
+        return Ok(all);
+    }
+    let requested: BTreeSet<_> = requested.iter().copied().map(ShardId).collect();
+    if requested.is_subset(&all) {
+        Ok(requested)
+    } else {
+        Err(invalid("shards").expecting(kindred_wire::expected::one_of(all)))
     }
 }

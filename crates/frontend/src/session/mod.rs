@@ -1,13 +1,9 @@
 //! The `kindred.session.v1.Session` service.
 
-pub(crate) mod activity;
-mod activity_tracker;
 mod link_requests;
-pub(crate) mod listing;
 pub(crate) mod nonces;
 mod reconcile;
 mod renew;
-pub(crate) mod suspensions;
 mod validate;
 mod validate_stream;
 pub(crate) mod watch_account;
@@ -37,21 +33,21 @@ use tonic::{Request, Response, Status, Streaming};
 
 use self::reconcile::Reconciler;
 use self::renew::Renewer;
-use self::suspensions::{Suspensions, UnlinkResult, without_request};
 use self::validate::Validator;
 use self::validate_stream::BatchValidator;
 use self::watch_account::AccountWatcher;
 use crate::account::manage::AccountManager;
 use crate::admission::Admission;
+use crate::health::counting::sessions::SessionCall;
+use crate::health::monitor::Monitor;
 use crate::linking::incident::{Confirmation, Incidents};
 use crate::request::principal::{RequestPrincipal, require_operator};
 use crate::request::reply::{NonceResult, feed_position, invalid, reply, unexpected};
 use crate::routing::ShardRouter;
 use crate::routing::accounts::AccountRouter;
 use crate::routing::version_checks::VersionChecks;
-use crate::status::counting::sessions::SessionCall;
-use crate::status::monitor::Monitor;
 use crate::subsystems::Subsystems;
+use crate::suspensions::{Suspensions, UnlinkResult, without_request};
 use crate::tokens::signing::TokenSigner;
 
 const SUSPENDED_ADVICE: &str = "keep the credentials and wait: the owner unlinked this device \

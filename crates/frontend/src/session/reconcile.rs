@@ -17,7 +17,7 @@ use kindred_wire::reason::Reason;
 use kindred_wire::shards::Consistency;
 use kindred_wire::status::Failure;
 
-use crate::request::proofs::Proofs;
+use crate::proofs::Proofs;
 use crate::request::reply::unexpected;
 use crate::request::submission::SignedRequest;
 use crate::routing::accounts::AccountRouter;

@@ -10,15 +10,15 @@ use kindred_wire::reason::Reason;
 use kindred_wire::status::Failure;
 use kindred_wire::token::Audience;
 
-use super::activity::ActivityReporter;
+use crate::activity::ActivityReporter;
 use crate::admission::Admission;
 use crate::disaster_recovery::Repairs;
-use crate::request::proofs::Proofs;
+use crate::proofs::Proofs;
 use crate::request::reply::{NonceResult, invalid};
 use crate::request::submission::SignedRequest;
 use crate::routing::accounts::AccountRouter;
 use crate::subsystems::Subsystems;
-use crate::tokens::issuer::TokenIssuer;
+use crate::token_issuer::TokenIssuer;
 use crate::tokens::renewal_windows::RenewalWindows;
 
 pub(super) struct Renewer {

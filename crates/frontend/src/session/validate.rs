@@ -18,16 +18,16 @@ use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::{Consistency, ReadResult};
-use kindred_wire::status::{Failure, RETRY_AFTER_MS};
+use kindred_wire::status::Failure;
 use kindred_wire::token::signing::thumbprint;
 use kindred_wire::token::{Claims, TokenError};
 
-use super::activity::ActivityReporter;
-use super::suspensions::Suspensions;
-use crate::request::reply::invalid;
+use crate::activity::ActivityReporter;
+use crate::request::reply::{invalid, no_verdict, undetermined};
 use crate::routing::ShardRouter;
 use crate::routing::accounts::AccountRouter;
 use crate::subsystems::Subsystems;
+use crate::suspensions::Suspensions;
 use crate::tokens::signing::TokenSigner;
 
 pub(super) struct Validator {
@@ -261,15 +261,6 @@ pub(super) fn build_reply(
         shard: shard.0,
         ..pb::ValidateReply::default()
     }
-}
-
-fn no_verdict(reason: Reason, retry_after_ms: Option<u64>) -> Verdict {
-    let retry_after_ms = retry_after_ms.unwrap_or(RETRY_AFTER_MS);
-    Verdict::Undetermined(pb::Undetermined { retry_after_ms, reason: reason.proto().into() })
-}
-
-pub(super) fn undetermined(reason: Reason, retry_after_ms: Option<u64>) -> pb::ValidateReply {
-    pb::ValidateReply { verdict: Some(no_verdict(reason, retry_after_ms)), ..pb::ValidateReply::default() }
 }
 
 fn stale(error: TokenError) -> Verdict {

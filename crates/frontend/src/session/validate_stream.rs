@@ -17,13 +17,13 @@ use kindred_wire::shards::{Consistency, ReadResult};
 use kindred_wire::status::Failure;
 use tonic::{Status, Streaming};
 
-use super::activity::ActivityReporter;
-use super::suspensions::Suspensions;
-use super::validate::{Freshness, Validator, build_reply, consistency, min_version, undetermined};
-use crate::request::reply::invalid;
+use super::validate::{Freshness, Validator, build_reply, consistency, min_version};
+use crate::activity::ActivityReporter;
+use crate::request::reply::{invalid, undetermined};
 use crate::routing::ShardRouter;
 use crate::routing::accounts::AccountRouter;
 use crate::subsystems::Subsystems;
+use crate::suspensions::Suspensions;
 
 /// Batches in flight per stream. At the limit, the next one is not read until the oldest is answered.
 const BATCH_CONCURRENCY: usize = 8;

@@ -30,7 +30,7 @@ use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 use super::link_requests::LinkRequests;
-use crate::account::account_recovery::pending_recovery;
+use crate::request::listing::pending_recovery;
 use crate::request::reply::unexpected;
 use crate::routing::ShardRouter;
 use crate::routing::accounts::AccountRouter;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use kindred_health::outcome::Outcome;
 use kindred_health::snapshot::Anomaly;
 
-use super::cluster::ClusterHealth;
-use super::monitor::Monitor;
+use crate::health::cluster::ClusterHealth;
+use crate::health::monitor::Monitor;
 use crate::metrics;
 use crate::routing::ShardRouter;
 use crate::subsystems::Subsystems;

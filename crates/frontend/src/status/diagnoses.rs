@@ -9,8 +9,8 @@ use kindred_health::outcome::sum;
 use kindred_wire::status::Failure;
 use parking_lot::Mutex;
 
-use super::cluster::Recent;
 use crate::admission::Admission;
+use crate::health::cluster::Recent;
 use crate::subsystems::Subsystems;
 
 /// More than a node may compute while the windows are cached.

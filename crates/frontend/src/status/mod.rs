@@ -1,18 +1,8 @@
-//! The services of `kindred.status.v1`, and the counting behind them. See `docs/design/overload-and-rollouts.md`.
-//!
-//! ```text
-//!   calls, applied entries ─► counting ─► this node's counts ─► history ─► copies on two other nodes
-//!                                                │                 │
-//!   Status, Inspection, detector, guardrail ◄─ cluster ◄─ every node that answers
-//! ```
+//! The services of `kindred.status.v1` and the anomaly detector. They read what [`crate::health`] has counted.
 
-pub(crate) mod cluster;
-pub(crate) mod counting;
 pub(crate) mod detector;
 mod diagnoses;
-pub(crate) mod history;
 mod lookups;
-pub(crate) mod monitor;
 
 use std::sync::Arc;
 
@@ -28,9 +18,9 @@ use kindred_wire::pb::status::v1 as pb;
 use kindred_wire::status::Failure;
 use tonic::{Request, Response, Status};
 
-use self::cluster::ClusterHealth;
 use self::diagnoses::Diagnoses;
 use self::lookups::Lookups;
+use crate::health::cluster::ClusterHealth;
 use crate::request::reply::invalid;
 use crate::routing::ShardRouter;
 use crate::subsystems::Subsystems;

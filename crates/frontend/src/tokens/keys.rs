@@ -13,7 +13,6 @@ use tonic::{Request, Response, Status};
 pub use super::document::Document;
 use super::signing::{KeyRing, TokenSigner};
 use crate::routing::ShardRouter;
-use crate::subsystems::Subsystems;
 
 pub const JWKS_PATH: &str = "/.well-known/jwks.json";
 /// The URL path of the authorization server metadata (RFC 8414 §3).
@@ -39,8 +38,8 @@ impl pb::keys_server::Keys for KeysService {
 }
 
 impl KeysService {
-    pub(crate) fn new(shared: &Subsystems) -> Self {
-        Self { router: shared.router.clone(), signer: shared.signer.clone() }
+    pub(crate) fn new(router: &Arc<ShardRouter>, signer: &Arc<TokenSigner>) -> Self {
+        Self { router: router.clone(), signer: signer.clone() }
     }
 
     fn keys_reply(&self, ring: &KeyRing) -> pb::GetKeysReply {

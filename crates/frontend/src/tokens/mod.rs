@@ -1,7 +1,6 @@
 //! Signs and verifies session tokens, and publishes what other verifiers need: public keys and status lists.
 
 mod document;
-pub(crate) mod issuer;
 pub mod keys;
 pub(crate) mod renewal_windows;
 pub mod signing;

@@ -21,7 +21,7 @@ use kindred_wire::reason::Reason;
 use tonic::{Request, Response, Status};
 
 use self::actions::{Action, Page, Subject};
-use crate::status::monitor::Monitor;
+use crate::health::monitor::Monitor;
 
 const TEXT_CHARS_MAX: usize = 256;
 const OK: &str = "OK";

@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 
 use super::actions::{Action, Page};
 use super::{Entry, ExportStream, Logged, log_call, log_export};
-use crate::status::monitor::Monitor;
+use crate::health::monitor::Monitor;
 
 /// Where a call is recorded, and the name of its method.
 type Site<'a> = (&'a Arc<Monitor>, &'static str);

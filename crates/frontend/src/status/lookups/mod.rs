@@ -4,7 +4,6 @@
 //! the two cannot disagree.
 
 mod ticket;
-pub(super) mod ticket_log;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -24,14 +23,13 @@ use kindred_wire::status::Failure;
 use tokio::time::timeout;
 
 use self::ticket::describe_ticket;
-use super::cluster::ClusterHealth;
 use crate::handoff::summary::{LiveCompanion, read_companion};
+use crate::health::cluster::ClusterHealth;
+use crate::health::ticket_log::TICKETS_MAX;
 use crate::routing::ShardRouter;
 use crate::routing::accounts::AccountRouter;
 use crate::subsystems::Subsystems;
 
-/// Most tickets in an account's lookup.
-const TICKETS_MAX: usize = 16;
 /// How long a ticket's lookup waits for the account's shard.
 const ACCOUNT_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -11,9 +11,9 @@ use kindred_wire::reason::Reason;
 use kindred_wire::shards::{Consistency, ShardError};
 use kindred_wire::status::{Failure, WHY};
 
+use crate::health::counting::counts::cohort;
 use crate::request::reply::unexpected;
 use crate::routing::ShardRouter;
-use crate::status::counting::counts::cohort;
 
 /// How long to wait for the shard's leader before reading the nearest replica.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);

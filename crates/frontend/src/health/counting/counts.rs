@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use super::endings::repeat_key;
 use crate::metrics;
 
-pub(in crate::status) struct Counts {
+pub(in crate::health) struct Counts {
     /// Weak, because the shards hold the monitor as their observer.
     shards: Weak<dyn Shards>,
     env: Env,
@@ -37,7 +37,7 @@ pub(in crate::status) struct Counts {
 }
 
 impl Counts {
-    pub(in crate::status) fn new(shards: &Arc<dyn Shards>, env: &Env) -> Self {
+    pub(in crate::health) fn new(shards: &Arc<dyn Shards>, env: &Env) -> Self {
         Self {
             shards: Arc::downgrade(shards),
             env: env.clone(),
@@ -49,16 +49,16 @@ impl Counts {
         }
     }
 
-    pub(in crate::status) fn now_ms(&self) -> u64 {
+    pub(in crate::health) fn now_ms(&self) -> u64 {
         self.env.clock.monotonic_ms().saturating_add(self.clock_offset_ms)
     }
 
-    pub(in crate::status) fn count(&self, origin: &Origin, observations: &[Observation]) {
+    pub(in crate::health) fn count(&self, origin: &Origin, observations: &[Observation]) {
         self.count_after(0, origin, observations);
     }
 
     /// Counts in the windows as if it happened `delay_ms` from now. The metrics change at once.
-    pub(in crate::status) fn count_after(&self, delay_ms: u64, origin: &Origin, observations: &[Observation]) {
+    pub(in crate::health) fn count_after(&self, delay_ms: u64, origin: &Origin, observations: &[Observation]) {
         let Some(map) = self.shards.upgrade().map(|shards| shards.map()) else { return };
         let region = |index: u32| map.regions.get(index as usize).map_or(UNKNOWN, |region| region.name.as_str());
         let app = (&*origin.platform, &*origin.app_version);
@@ -76,20 +76,20 @@ impl Counts {
     }
 
     /// Returns false for a repeat within [`REPEAT_MS`].
-    pub(in crate::status) fn is_first_lately(&self, key: u64) -> bool {
+    pub(in crate::health) fn is_first_lately(&self, key: u64) -> bool {
         self.counted.lock().insert(self.now_ms(), key)
     }
 
-    pub(in crate::status) fn add_own_scan(&self, key: u64) {
+    pub(in crate::health) fn add_own_scan(&self, key: u64) {
         self.own_scans.lock().insert(self.now_ms(), key);
     }
 
-    pub(in crate::status) fn is_own_scan(&self, key: u64) -> bool {
+    pub(in crate::health) fn is_own_scan(&self, key: u64) -> bool {
         self.own_scans.lock().contains(self.now_ms(), key)
     }
 
     /// Counts an ending unless it repeats a recent one.
-    pub(in crate::status) fn count_ending(&self, ending: &Ending) {
+    pub(in crate::health) fn count_ending(&self, ending: &Ending) {
         let (Ok(stage), Ok(reason)) = (pb::Stage::try_from(ending.stage), Reason::try_from(ending.reason)) else {
             return;
         };
@@ -100,25 +100,25 @@ impl Counts {
         }
     }
 
-    pub(in crate::status) fn count_sign_out(&self, reason: &'static str) {
+    pub(in crate::health) fn count_sign_out(&self, reason: &'static str) {
         self.recorder.lock().record_sign_out(self.now_ms(), reason);
         ::metrics::counter!(metrics::SIGN_OUTS, "reason" => reason).increment(1);
     }
 
-    pub(in crate::status) fn count_session(&self, count: SessionCount) {
+    pub(in crate::health) fn count_session(&self, count: SessionCount) {
         self.recorder.lock().record_session(self.now_ms(), count);
     }
 
-    pub(in crate::status) fn record_anomaly(&self, anomaly: &Anomaly) {
+    pub(in crate::health) fn record_anomaly(&self, anomaly: &Anomaly) {
         self.recorder.lock().record_anomaly(self.now_ms(), anomaly);
     }
 
-    pub(in crate::status) fn record_action(&self, action: OperatorAction) {
+    pub(in crate::health) fn record_action(&self, action: OperatorAction) {
         let wall_ms = self.now_ms();
         self.recorder.lock().record_action(wall_ms, &OperatorAction { wall_ms, ..action });
     }
 
-    pub(in crate::status) fn arm_totals(&self, arm: &Arm) -> ArmTotals {
+    pub(in crate::health) fn arm_totals(&self, arm: &Arm) -> ArmTotals {
         let ArmCounts { counts, link_sources, platforms } =
             self.trials.lock().counts(self.now_ms(), (arm.rollout, arm.stage, arm.is_candidate));
         let mut totals = ArmTotals { linked: counts.linked, link_sources: link_sources.0, ..ArmTotals::default() };
@@ -130,7 +130,7 @@ impl Counts {
     }
 
     /// The counts of each minute that has changed since the last call.
-    pub(in crate::status) fn take_changed_minutes(&self) -> Vec<Snapshot> {
+    pub(in crate::health) fn take_changed_minutes(&self) -> Vec<Snapshot> {
         let mut recorder = self.recorder.lock();
         let minutes = recorder.take_changed_minutes(self.now_ms());
         let windows = recorder.windows();
@@ -138,17 +138,17 @@ impl Counts {
         minutes.into_iter().map(|number| windows.minute(number)).collect()
     }
 
-    pub(in crate::status) fn restore(&self, minute: &Snapshot) {
+    pub(in crate::health) fn restore(&self, minute: &Snapshot) {
         self.recorder.lock().restore(self.now_ms(), minute);
     }
 
-    pub(in crate::status) fn snapshot(&self, window_seconds: u32) -> Snapshot {
+    pub(in crate::health) fn snapshot(&self, window_seconds: u32) -> Snapshot {
         let windows = self.recorder.lock().windows();
         windows.snapshot(self.now_ms(), window_seconds)
     }
 }
 
-pub(in crate::status) fn origin(
+pub(in crate::health) fn origin(
     region: RegionIndex,
     device: &Device,
     policy_version: u64,
@@ -164,12 +164,12 @@ pub(in crate::status) fn origin(
     }
 }
 
-pub(in crate::status) fn ticket_origin(id: &TicketId, device: &Device, terms: Option<&TicketTerms>) -> Origin {
+pub(in crate::health) fn ticket_origin(id: &TicketId, device: &Device, terms: Option<&TicketTerms>) -> Origin {
     origin(id.region(), device, terms.map_or(0, |terms| terms.policy_version), terms.and_then(|terms| terms.trial))
 }
 
 /// `is_candidate` is `None` outside a rollout.
-pub(in crate::status) fn cohort(is_candidate: Option<bool>) -> Cohort {
+pub(crate) fn cohort(is_candidate: Option<bool>) -> Cohort {
     is_candidate.map_or(Cohort::None, |is_candidate| if is_candidate { Cohort::Candidate } else { Cohort::Control })
 }
 

@@ -1,5 +1,7 @@
 //! Last-seen tracking: reports active sessions to their shards in batches.
 
+mod tracker;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +11,7 @@ use kindred_core::limits::SEEN_MAX;
 use kindred_core::model::Session;
 use kindred_core::state_machine::command::Command;
 
-use super::activity_tracker::ActivityTracker;
+use self::tracker::ActivityTracker;
 use crate::request::submission::cluster_submission;
 use crate::routing::ShardRouter;
 
@@ -84,7 +86,11 @@ impl ActivityReporter {
         match self.router.submit(shard, cluster_submission(command)).await {
             Ok(_) => Ok(()),
             Err(error) => {
-                tracing::debug!(shard = shard.0, %error, "failed to record session activity; will retry");
+                // Log filters name this target, so it does not follow the module path.
+                tracing::debug!(
+                    target: "kindred_frontend::session::activity",
+                    shard = shard.0, %error, "failed to record session activity; will retry"
+                );
                 Err(seen)
             }
         }

@@ -34,17 +34,17 @@ type Cache<T> = Mutex<Option<(u64, Fetch<T>)>>;
 
 /// The [`RECENT_WINDOWS`], and what follows from them.
 #[derive(Default)]
-pub(super) struct Recent {
+pub(crate) struct Recent {
     windows: Vec<Analysis>,
     anomalies: OnceLock<Vec<Anomaly>>,
 }
 
 impl Recent {
-    pub(super) fn windows(&self) -> Vec<&Analysis> {
+    pub(crate) fn windows(&self) -> Vec<&Analysis> {
         self.windows.iter().collect()
     }
 
-    pub(super) fn anomalies(&self) -> &[Anomaly] {
+    pub(crate) fn anomalies(&self) -> &[Anomaly] {
         self.anomalies.get_or_init(|| anomalies::detect(&self.windows()))
     }
 }
@@ -64,7 +64,7 @@ impl ClusterHealth {
     }
 
     /// The counts of a window, with the baseline and the anomalies of the present.
-    pub(super) async fn full_snapshot(self: &Arc<Self>, window_seconds: u32) -> Snapshot {
+    pub(crate) async fn full_snapshot(self: &Arc<Self>, window_seconds: u32) -> Snapshot {
         let (snapshot, recent) = join(self.snapshot(window_seconds), self.recent()).await;
         let baseline = recent.windows.first().map(|window| window.snapshot.baseline.clone()).unwrap_or_default();
         Snapshot { baseline, anomalies: recent.anomalies().to_vec(), ..snapshot }
@@ -96,7 +96,7 @@ impl ClusterHealth {
     }
 
     /// All clients ask at once during an outage, so they share the result.
-    pub(super) fn recent(self: &Arc<Self>) -> Fetch<Recent> {
+    pub(crate) fn recent(self: &Arc<Self>) -> Fetch<Recent> {
         let health = self.clone();
         self.cached(&self.recent, RECENT_CACHED_MS, async move {
             let snapshots = join_all(RECENT_WINDOWS.map(|window_seconds| health.snapshot(window_seconds)));
@@ -131,7 +131,7 @@ impl ClusterHealth {
     }
 
     /// The counts of a past period, including those of lost nodes of which a copy is left.
-    pub(super) async fn history(&self, period: Range<u64>) -> Snapshot {
+    pub(crate) async fn history(&self, period: Range<u64>) -> Snapshot {
         let period = history::align(period, self.monitor.counts.now_ms());
         let asked = Some(Period { from_ms: period.start, to_ms: period.end });
         let request = HealthRequest { period: asked, wants_baseline: true, ..Default::default() };
@@ -146,7 +146,7 @@ impl ClusterHealth {
     }
 
     /// What each node remembers of a ticket, or of an account's latest tickets. Either id may be empty.
-    pub(super) async fn ticket_notes(&self, ticket: &[u8], account: &[u8]) -> Vec<TicketNote> {
+    pub(crate) async fn ticket_notes(&self, ticket: &[u8], account: &[u8]) -> Vec<TicketNote> {
         let request = HealthRequest { ticket: ticket.to_vec(), account: account.to_vec(), ..Default::default() };
         self.ask_all(request).await.0.into_values().flat_map(|reply| reply.tickets).collect()
     }

@@ -15,7 +15,7 @@ use super::counting::endings::Endings;
 use super::counting::events::count_event;
 use super::counting::handoffs::Handoffs;
 use super::history::HealthHistory;
-use super::lookups::ticket_log::TicketLog;
+use super::ticket_log::TicketLog;
 
 pub(crate) struct Monitor {
     /// Weak, because the shards hold this monitor as their observer.

@@ -22,16 +22,16 @@ use super::classify::{Class, classify};
 use super::counts::{origin, ticket_origin};
 use super::endings::{Deferred, Endings, Refusal, account_attempt, device_attempt, ending, invalid_attempt};
 use super::ticket_reads::{is_remote, local_ticket, read_local};
-use crate::status::monitor::Monitor;
+use crate::health::monitor::Monitor;
 
 /// What is kept of a request, which has not been validated.
-pub(in crate::status) enum Call {
+pub(in crate::health) enum Call {
     Open { key: Bytes, request: Option<RequestId>, device: Device, address: Option<AddressPrefix> },
     Step(Step),
 }
 
 /// A scan or an approval.
-pub(in crate::status) struct Step {
+pub(in crate::health) struct Step {
     stage: Stage,
     account: Bytes,
     /// `None` until a typed code has been looked up.

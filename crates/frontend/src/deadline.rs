@@ -24,11 +24,11 @@ pub(crate) fn remaining() -> Option<Duration> {
 }
 
 /// The time that a request asks for, up to `longest`.
-pub(super) fn timeout_of(headers: &HeaderMap, longest: Duration) -> Duration {
+pub(crate) fn timeout_of(headers: &HeaderMap, longest: Duration) -> Duration {
     parse_grpc_timeout(headers).map_or(longest, |requested| requested.min(longest))
 }
 
-pub(super) async fn limit<B: Default>(
+pub(crate) async fn limit<B: Default>(
     timeout: Duration,
     response: impl Future<Output = Result<Response<B>, Infallible>>,
 ) -> Response<B> {

@@ -25,7 +25,7 @@ use super::callers::Callers;
 use super::counts::{Counts, origin, ticket_origin};
 use super::endings::{Deferred, Endings};
 use super::ticket_reads::{is_remote, local_ticket, read_local};
-use crate::status::lookups::ticket_log::TicketLog;
+use crate::health::ticket_log::TicketLog;
 
 const CHECK_INTERVAL_MS: u64 = 1_000;
 /// Reads after which the task lets others run.
@@ -67,7 +67,7 @@ impl Schedule {
     }
 }
 
-pub(in crate::status) struct Handoffs {
+pub(in crate::health) struct Handoffs {
     /// Weak, because the shards hold the monitor as their observer.
     shards: Weak<dyn Shards>,
     counts: Arc<Counts>,
@@ -78,7 +78,7 @@ pub(in crate::status) struct Handoffs {
 }
 
 impl Handoffs {
-    pub(in crate::status) fn new(
+    pub(in crate::health) fn new(
         shards: &Arc<dyn Shards>,
         counts: Arc<Counts>,
         endings: Arc<Endings>,

@@ -5,7 +5,7 @@ use kindred_wire::reason::Reason;
 use kindred_wire::status::{Failure, SCOPE};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::status) enum Class {
+pub(in crate::health) enum Class {
     Failed,
     /// A failure, unless a retry overcomes it.
     Retryable,

@@ -13,10 +13,10 @@ use super::classify::{Class, classify};
 use super::counts::{Counts, ticket_origin};
 use super::endings::{device_attempt, ending, hash};
 use super::sessions::count_sign_out;
-use crate::status::monitor::Monitor;
+use crate::health::monitor::Monitor;
 
 /// Every replica sees `event`, and `is_proposer` is true on at most one.
-pub(in crate::status) fn count_event(monitor: &Monitor, shard: ShardId, event: &Event, is_proposer: bool) {
+pub(in crate::health) fn count_event(monitor: &Monitor, shard: ShardId, event: &Event, is_proposer: bool) {
     match event {
         Event::Ticket(event) => count_ticket(monitor, event, is_proposer),
         Event::HandoffBegan { companion, is_first } => monitor.handoffs.began(shard, companion, *is_first, is_proposer),

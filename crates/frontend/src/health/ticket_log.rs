@@ -14,21 +14,23 @@ use kindred_wire::reason::Reason;
 use kindred_wire::routing::health::TicketNote;
 use parking_lot::Mutex;
 
-use super::TICKETS_MAX;
-use crate::status::counting::callers::Callers;
+use crate::health::counting::callers::Callers;
 
-pub(in crate::status) struct TicketLog {
+/// Most tickets in an account's lookup.
+pub(crate) const TICKETS_MAX: usize = 16;
+
+pub(super) struct TicketLog {
     env: Env,
     callers: Arc<Callers>,
     notes: Mutex<RecentValues<TicketId, TicketNote>>,
 }
 
 impl TicketLog {
-    pub(in crate::status) fn new(env: &Env, callers: Arc<Callers>) -> Self {
+    pub(super) fn new(env: &Env, callers: Arc<Callers>) -> Self {
         Self { env: env.clone(), callers, notes: Mutex::default() }
     }
 
-    pub(in crate::status) fn note_event(&self, event: &Event) {
+    pub(super) fn note_event(&self, event: &Event) {
         let Event::Ticket(event) = event else { return };
         match (&event.step, &event.approver) {
             // The new session names its ticket and its approver, so the note can make room.
@@ -41,7 +43,7 @@ impl TicketLog {
     }
 
     /// `account` is the caller's claim.
-    pub(in crate::status) fn note_refusal(&self, ticket: TicketId, account: &[u8], stage: Stage, reason: Reason) {
+    pub(super) fn note_refusal(&self, ticket: TicketId, account: &[u8], stage: Stage, reason: Reason) {
         let Some(account) = AccountId::new(account) else { return };
         self.update(ticket, |note| {
             if note.approver.is_empty() || note.account == account.as_bytes() {
@@ -53,7 +55,7 @@ impl TicketLog {
         });
     }
 
-    pub(in crate::status) fn note_stuck(&self, ticket: TicketId, account: &AccountId, progress: u64) {
+    pub(super) fn note_stuck(&self, ticket: TicketId, account: &AccountId, progress: u64) {
         self.update(ticket, |note| (note.account, note.stuck_at) = (account.as_bytes().into(), Some(progress)));
     }
 
@@ -65,7 +67,7 @@ impl TicketLog {
     }
 
     /// The note of one ticket, and those of an account's latest. Either id may be empty.
-    pub(in crate::status) fn find(&self, ticket: &[u8], account: &[u8]) -> Vec<TicketNote> {
+    pub(super) fn find(&self, ticket: &[u8], account: &[u8]) -> Vec<TicketNote> {
         let mut found = Vec::new();
         if let Some(id) = TicketId::from_slice(ticket) {
             let blank = || TicketNote { ticket: ticket.into(), ..TicketNote::default() };

@@ -29,10 +29,9 @@ use kindred_wire::shards::{Consistency, ReadResult};
 use kindred_wire::status::Failure;
 use tokio::time::timeout;
 
-use super::validate::undetermined;
 use crate::metrics;
 use crate::request::principal::RequestPrincipal;
-use crate::request::reply::feed_position;
+use crate::request::reply::{feed_position, undetermined};
 use crate::request::submission::SignedRequest;
 use crate::routing::accounts::AccountRouter;
 use crate::routing::unreachable_shards::UnreachableShards;

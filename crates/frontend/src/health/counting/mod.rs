@@ -11,7 +11,7 @@
 pub(crate) mod callers;
 pub(crate) mod calls;
 mod classify;
-pub(super) mod counts;
+pub(crate) mod counts;
 pub(super) mod endings;
 pub(super) mod events;
 pub(super) mod handoffs;

@@ -13,8 +13,8 @@ use kindred_wire::shards::Consistency;
 use kindred_wire::status::Failure;
 use kindred_wire::{convert, nonce};
 
-use super::reply::unexpected;
-use super::submission::SignedRequest;
+use crate::request::reply::unexpected;
+use crate::request::submission::SignedRequest;
 use crate::routing::ShardRouter;
 
 /// The age up to which a replica's own clock may declare a nonce fresh. The rest of the nonce's lifetime is far more

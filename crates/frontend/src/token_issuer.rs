@@ -14,11 +14,11 @@ use kindred_wire::status::Failure;
 use kindred_wire::token::signing::thumbprint;
 use kindred_wire::token::{Audience, Claims, unsigned_with_role};
 
-use super::signing::TokenSigner;
+use crate::request::listing::listing;
 use crate::routing::ShardRouter;
 use crate::routing::accounts::AccountRouter;
-use crate::session::listing::listing;
 use crate::subsystems::Subsystems;
+use crate::tokens::signing::TokenSigner;
 
 pub(crate) struct TokenIssuer {
     env: Env,

@@ -16,7 +16,7 @@ use tonic::metadata::MetadataMap;
 
 use super::callers::{Caller, Subject};
 use super::endings::hash;
-use crate::status::monitor::Monitor;
+use crate::health::monitor::Monitor;
 
 /// A call of a session, whose proof has not been verified.
 pub(crate) struct SessionCall {

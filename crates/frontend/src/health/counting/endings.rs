@@ -28,7 +28,7 @@ use super::calls::{Call, attribute};
 use super::classify::Class;
 use super::counts::{Counts, ticket_origin};
 use super::ticket_reads::{Tickets, read_tickets};
-use crate::status::lookups::ticket_log::TicketLog;
+use crate::health::ticket_log::TicketLog;
 
 const FLUSH_INTERVAL: Duration = Duration::from_millis(100);
 /// Endings per flush. Beyond that, this node counts them itself, and another node may count the same attempt.
@@ -43,19 +43,19 @@ const INVALID_ATTEMPTS_PER_PREFIX: u64 = 3;
 const PROGRESS_KEPT_MS: u64 = RETRY_GRACE_MS + 3_000;
 
 /// Something to count at the next flush, once its ticket has been read.
-pub(in crate::status) enum Deferred {
+pub(in crate::health) enum Deferred {
     Refusal(Call, Failure),
     /// The ticket replaces the origin's segment, unless it is gone.
     Handoff(TicketId, Origin, Vec<Observation>),
 }
 
-pub(in crate::status) struct Refusal {
-    pub(in crate::status) ending: Ending,
-    pub(in crate::status) class: Class,
+pub(in crate::health) struct Refusal {
+    pub(in crate::health) ending: Ending,
+    pub(in crate::health) class: Class,
     /// The shard of the ticket, if one is known to exist.
-    pub(in crate::status) shard: Option<ShardId>,
+    pub(in crate::health) shard: Option<ShardId>,
     /// The ticket whose state shows whether the call took effect after all.
-    pub(in crate::status) ticket: Option<TicketId>,
+    pub(in crate::health) ticket: Option<TicketId>,
 }
 
 struct Queue {
@@ -85,19 +85,19 @@ impl Queue {
 }
 
 /// The refusals that this node has yet to count or pass on.
-pub(in crate::status) struct Endings {
+pub(in crate::health) struct Endings {
     /// Weak, because the shards hold the monitor as their observer.
     shards: Weak<dyn Shards>,
     counts: Arc<Counts>,
-    pub(in crate::status) callers: Arc<Callers>,
-    pub(in crate::status) tickets: Arc<TicketLog>,
+    pub(in crate::health) callers: Arc<Callers>,
+    pub(in crate::health) tickets: Arc<TicketLog>,
     queue: Mutex<Queue>,
     /// The steps that this node has recently proposed, for the nodes that lack their shards.
     progress: Mutex<RecentKeys>,
 }
 
 impl Endings {
-    pub(in crate::status) fn new(
+    pub(in crate::health) fn new(
         shards: &Arc<dyn Shards>,
         counts: Arc<Counts>,
         callers: Arc<Callers>,
@@ -107,11 +107,11 @@ impl Endings {
         Self { shards: Arc::downgrade(shards), counts, callers, tickets, queue: Mutex::default(), progress }
     }
 
-    pub(in crate::status) fn is_repeat(&self, attempt: u64, class: Class, reason: Reason) -> bool {
+    pub(in crate::health) fn is_repeat(&self, attempt: u64, class: Class, reason: Reason) -> bool {
         self.queue.lock().is_repeat(self.counts.now_ms(), attempt, class, reason.proto().into())
     }
 
-    pub(in crate::status) fn enqueue(self: &Arc<Self>, refusal: Refusal) {
+    pub(in crate::health) fn enqueue(self: &Arc<Self>, refusal: Refusal) {
         let now_ms = self.counts.now_ms();
         let attempt = refusal.ending.attempt;
         let mut queue = self.queue.lock();
@@ -132,7 +132,7 @@ impl Endings {
         self.start_flushing();
     }
 
-    pub(in crate::status) fn defer(self: &Arc<Self>, item: Deferred) {
+    pub(in crate::health) fn defer(self: &Arc<Self>, item: Deferred) {
         let mut queue = self.queue.lock();
         if queue.deferred.len() < DEFERRED_MAX {
             queue.deferred.push(item);
@@ -143,7 +143,7 @@ impl Endings {
 
     /// Drops the retryable errors of the pairings that `events` move on. Every replica sees the events, whichever node
     /// was called.
-    pub(in crate::status) fn forget_overcome(&self, events: &[Event]) {
+    pub(in crate::health) fn forget_overcome(&self, events: &[Event]) {
         let mut queue = self.queue.lock();
         for event in events {
             if queue.retryable.is_empty() {
@@ -160,7 +160,7 @@ impl Endings {
     }
 
     /// Remembers the steps in `events`, if some nodes do not apply them.
-    pub(in crate::status) fn remember_progress(&self, events: &[Event]) {
+    pub(in crate::health) fn remember_progress(&self, events: &[Event]) {
         if !self.shards.upgrade().is_some_and(|shards| shards.registry().is_partial()) {
             return;
         }
@@ -174,7 +174,7 @@ impl Endings {
     }
 
     /// The attempts among `retryable` that this node has recently seen move on.
-    pub(in crate::status) fn overcome(&self, retryable: &[Ending]) -> impl Iterator<Item = u64> {
+    pub(in crate::health) fn overcome(&self, retryable: &[Ending]) -> impl Iterator<Item = u64> {
         retryable.iter().filter(|ending| self.has_progressed(ending)).map(|ending| ending.attempt)
     }
 
@@ -315,7 +315,7 @@ fn has_moved_on(refusal: &Refusal, tickets: &Tickets) -> bool {
     refusal.ending.stage <= reached as i32
 }
 
-pub(in crate::status) fn ending(
+pub(in crate::health) fn ending(
     attempt: u64,
     origin: Origin,
     stage: Stage,
@@ -326,26 +326,26 @@ pub(in crate::status) fn ending(
 }
 
 /// Identifies a companion's attempts by its key as it was sent. Both encodings of a P-256 key give the same result.
-pub(in crate::status) fn device_attempt(key: &[u8]) -> u64 {
+pub(in crate::health) fn device_attempt(key: &[u8]) -> u64 {
     hash(&[b"device", key.get(1..PublicKey::P256_LEN).unwrap_or(key)])
 }
 
 /// Identifies an attempt whose key proves nothing, so that inventing keys adds no failures.
-pub(in crate::status) fn invalid_attempt(address: AddressPrefix, key: &[u8]) -> u64 {
+pub(in crate::health) fn invalid_attempt(address: AddressPrefix, key: &[u8]) -> u64 {
     hash(&[b"address", address.as_bytes(), &(device_attempt(key) % INVALID_ATTEMPTS_PER_PREFIX).to_be_bytes()])
 }
 
-pub(in crate::status) fn account_attempt(account: &[u8]) -> u64 {
+pub(in crate::health) fn account_attempt(account: &[u8]) -> u64 {
     hash(&[b"account", account])
 }
 
 /// Equal for endings that repeat each other: all of an attempt's failures, or those declined for one reason.
-pub(in crate::status) fn repeat_key(attempt: u64, declined_for: Option<i32>, arm: Option<Arm>) -> u64 {
+pub(in crate::health) fn repeat_key(attempt: u64, declined_for: Option<i32>, arm: Option<Arm>) -> u64 {
     let (rollout, stage) = arm.map_or((0, 0), |arm| (arm.rollout, arm.stage));
     // `attempt` is a hash, so different attempts do not collide by this.
     attempt ^ (rollout << 16) ^ (u64::from(stage) << 8) ^ u64::from(declined_for.unwrap_or(0).unsigned_abs())
 }
 
-pub(in crate::status) fn hash(parts: &[&[u8]]) -> u64 {
+pub(in crate::health) fn hash(parts: &[&[u8]]) -> u64 {
     sha256(parts).0.first_chunk().map_or(0, |head| u64::from_be_bytes(*head))
 }

@@ -1,5 +1,7 @@
 //! The `kindred.edge.v1.Watches` service: starts and cancels the watches of one stream, and batches their events.
 
+mod relay;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +22,7 @@ use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::relay::{Outlet, Relay, Start, Watch, count_call, ended};
+use self::relay::{Outlet, Relay, Start, Watch, count_call, ended};
 use crate::request::reply::invalid;
 use crate::subsystems::Subsystems;
 

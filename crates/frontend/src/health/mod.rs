@@ -1,0 +1,13 @@
+//! Counts how pairings end, and merges the counts of all nodes. See `docs/design/overload-and-rollouts.md`.
+//!
+//! ```text
+//!   calls, applied entries ─► counting ─► this node's counts ─► history ─► copies on two other nodes
+//!                                                │                 │
+//!   Status, Inspection, detector, guardrail ◄─ cluster ◄─ every node that answers
+//! ```
+
+pub(crate) mod cluster;
+pub(crate) mod counting;
+pub(crate) mod history;
+pub(crate) mod monitor;
+pub(crate) mod ticket_log;
