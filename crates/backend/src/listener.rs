@@ -6,11 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use http::{Request, Version};
-use hyper::body::Incoming;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto::Builder;
-use kindred_gateway::{Activity, Ending, Timeouts, TrackedStream, keep_until_sent};
+use http::Version;
+use kindred_gateway::{Activity, Timeouts, TrackedStream, keep_until_sent};
+use kindred_http::{Connection, Ending, Handler};
 use kindred_wire::accept::accept_until;
 use kindred_wire::net::Stream;
 use tokio::net::{TcpListener, TcpStream};
@@ -66,10 +64,10 @@ async fn serve(api: Arc<BackendApi>, tcp: TcpStream, closing: CancellationToken)
     let timeouts =
         Timeouts { first_request: READ_TIMEOUT, idle: IDLE_TIMEOUT, headers: READ_TIMEOUT, write: WRITE_TIMEOUT };
     let activity = Activity::new(timeouts);
-    let io = TokioIo::new(TrackedStream::new(stream, activity.clone()));
+    let io = Box::new(TrackedStream::new(stream, activity.clone()));
     let tracked = activity.clone();
     let streams_closing = closing.clone();
-    let service = hyper::service::service_fn(move |request: Request<Incoming>| {
+    let handler = Handler::new(move |request| {
         let in_progress = tracked.begin_request(request.version() == Version::HTTP_2);
         let api = api.clone();
         let request = request.map(Body::new);
@@ -79,18 +77,20 @@ async fn serve(api: Arc<BackendApi>, tcp: TcpStream, closing: CancellationToken)
                 true => grpc::respond(api, request, closing).await,
                 false => rest::respond(&api, request, closing).await,
             };
-            Ok::<_, Infallible>(keep_until_sent(response, in_progress))
+            Ok(keep_until_sent(response, in_progress))
         }
     });
-    let mut connection = pin!(builder().serve_connection(io, service).into_owned());
-    match closing.run_until_cancelled(activity.supervise(connection.as_mut(), Instant::now() + AGE_MAX)).await {
-        Some(Ending::Closed) => return,
-        Some(Ending::Stalled) => return tracing::debug!("closed the connection of a slow backend"),
-        Some(Ending::Expired) | None => {}
-    }
-    closing.cancel();
-    connection.as_mut().graceful_shutdown();
-    let _ = timeout(GRACE, connection).await;
+    let ending = pin!(async {
+        let ending = closing.run_until_cancelled(activity.ending(Instant::now() + AGE_MAX)).await;
+        match ending {
+            Some(Ending::Stalled) => tracing::debug!("closed the connection of a slow backend"),
+            _ => closing.cancel(),
+        }
+        ending.unwrap_or(Ending::Expired)
+    });
+    let http1 = kindred_http::http1(HEADER_BYTES_MAX as usize);
+    let http2 = kindred_http::http2(HEADER_BYTES_MAX, STREAMS_PER_CONNECTION_MAX);
+    let _ = Connection::either(http1, http2, io, handler).serve(ending, GRACE).await;
 }
 
 async fn secure(api: &BackendApi, tcp: TcpStream) -> Option<Stream> {
@@ -99,16 +99,4 @@ async fn secure(api: &BackendApi, tcp: TcpStream) -> Option<Stream> {
         Some(tls) => tls.acceptor().accept(tcp).await.ok().map(Stream::new),
         None => Some(Stream::new(tcp)),
     }
-}
-
-fn builder() -> Builder<TokioExecutor> {
-    let mut builder = Builder::new(TokioExecutor::new());
-    // hyper's header timeout would also run while the connection is idle.
-    builder.http1().header_read_timeout(None).max_buf_size(HEADER_BYTES_MAX as usize);
-    builder
-        .http2()
-        .timer(TokioTimer::new())
-        .max_header_list_size(HEADER_BYTES_MAX)
-        .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX);
-    builder
 }

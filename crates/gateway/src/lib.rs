@@ -30,6 +30,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use kindred_core::env::Env;
+pub use kindred_http::Ending;
 use kindred_wire::net::Net;
 use tokio::net::TcpListener;
 use tokio::sync::Notify;
@@ -42,7 +43,7 @@ pub use self::request::client::parse_network;
 pub use self::request::keep_until_sent;
 pub use self::request::origin::{AllowedOrigin, PublicUrl};
 pub use self::rpc::methods::MethodPattern;
-pub use self::server::activity::{Activity, Ending, RequestInProgress, Timeouts, TrackedStream};
+pub use self::server::activity::{Activity, RequestInProgress, Timeouts, TrackedStream};
 pub use self::server::tls::ServerTls;
 
 /// Why the gateway cannot start.

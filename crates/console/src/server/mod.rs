@@ -2,19 +2,22 @@
 
 pub(crate) mod access;
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
+use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
+use futures::FutureExt as _;
 use http::HeaderValue;
-use hyper::server::conn::http1;
-use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::service::TowerToHyperService;
+use kindred_http::{Connection, Ending, Handler};
 use kindred_wire::accept::accept_until;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::timeout;
+use tokio::time::sleep;
+use tower::ServiceExt as _;
 
 use self::access::Access;
 use crate::limits::{CONNECTION_TIMEOUT, CONNECTIONS_MAX, HEADER_BYTES_MAX, HEADER_TIMEOUT};
@@ -56,9 +59,10 @@ pub(crate) async fn run(listener: TcpListener, router: Router) {
 }
 
 async fn serve(stream: TcpStream, router: Router) {
-    let mut builder = http1::Builder::new();
-    builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(HEADER_BYTES_MAX);
-    let connection = builder.keep_alive(false).serve_connection(TokioIo::new(stream), TowerToHyperService::new(router));
+    let mut settings = kindred_http::http1(HEADER_BYTES_MAX);
+    settings.header_read_timeout(HEADER_TIMEOUT).keep_alive(false);
+    let handler = Handler::new(move |request| router.clone().oneshot(request.map(Body::new)));
+    let ending = pin!(sleep(CONNECTION_TIMEOUT).map(|()| Ending::Stalled));
     // A failure concerns only this browser, which reports it.
-    let _ = timeout(CONNECTION_TIMEOUT, connection).await;
+    let _ = Connection::http1(&settings, Box::new(stream), handler).serve(ending, Duration::ZERO).await;
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
+use kindred_http::Ending;
 use kindred_wire::net::Stream;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -39,19 +40,8 @@ struct Progress {
     write_deadline: Option<Instant>,
     /// HTTP/2 also sends bytes that start no request.
     is_http2: bool,
-    /// When the timer of [`Activity::supervise`] fires, and the task that runs it.
+    /// When the timer of [`Activity::ending`] fires, and the task that runs it.
     timer: Option<(Instant, Waker)>,
-}
-
-/// Why [`Activity::supervise`] returned.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ending {
-    /// The connection has ended.
-    Closed,
-    /// The client is too slow in sending headers or in reading.
-    Stalled,
-    /// The connection is idle or too old, and should be shut down gracefully.
-    Expired,
 }
 
 impl Progress {
@@ -92,13 +82,19 @@ impl Activity {
 
     /// Runs `connection`, which must own the [`TrackedStream`], until it ends, a timeout passes or `expires_at` comes.
     /// A connection with a silent stream is not woken before then.
-    pub async fn supervise<F: Future>(&self, mut connection: Pin<&mut F>, expires_at: Instant) -> Ending {
+    pub async fn supervise<F: Future>(&self, connection: Pin<&mut F>, expires_at: Instant) -> Ending {
+        tokio::select! {
+            biased;
+            _ = connection => Ending::Closed,
+            ending = self.ending(expires_at) => ending,
+        }
+    }
+
+    /// Completes when a timeout passes or `expires_at` comes. Reads and writes set their deadlines without waking the
+    /// task, so this must be polled after each poll of the connection.
+    pub async fn ending(&self, expires_at: Instant) -> Ending {
         let mut timer = pin!(sleep_until(expires_at));
         poll_fn(|cx| {
-            // Reads and writes set their deadlines during this poll, so they need not wake the task.
-            if connection.as_mut().poll(cx).is_ready() {
-                return Poll::Ready(Ending::Closed);
-            }
             loop {
                 let mut progress = self.progress.lock();
                 let (deadline, ending) = progress.next_deadline(expires_at);

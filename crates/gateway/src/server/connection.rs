@@ -1,17 +1,13 @@
 //! One client connection: the TLS handshake, HTTP/1.1 or HTTP/2, and the timeouts that end it.
 
-use std::convert::Infallible;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::body::Body;
-use http::{HeaderMap, Request, Version};
-use hyper::body::Incoming;
-use hyper::server::conn::http2;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto::Builder;
+use http::{HeaderMap, Version};
 use kindred_core::env::Env;
+use kindred_http::{Connection, Ending, Handler};
 use kindred_wire::net::Stream;
 use rustls::server::Acceptor;
 use tokio::net::TcpStream;
@@ -20,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_util::sync::CancellationToken;
 
-use super::activity::{Activity, Ending, Timeouts, TrackedStream};
+use super::activity::{Activity, Timeouts, TrackedStream};
 use super::handshakes::Handshakes;
 use crate::State;
 use crate::quota::Permit;
@@ -49,9 +45,6 @@ const GRACE: Duration = Duration::from_secs(10);
 pub(super) struct Server {
     state: Arc<State>,
     routes: axum::Router,
-    http: Builder<TokioExecutor>,
-    /// For the connections that have negotiated HTTP/2 in the TLS handshake.
-    http2: http2::Builder<TokioExecutor>,
     handshakes: Arc<Handshakes>,
     draining: CancellationToken,
     drain_time: OnceLock<Duration>,
@@ -71,8 +64,6 @@ impl Server {
         Arc::new(Self {
             state,
             routes,
-            http: builder(),
-            http2: http2_builder(),
             handshakes: Handshakes::new(Handle::current().metrics().num_workers()),
             draining: CancellationToken::new(),
             drain_time: OnceLock::new(),
@@ -97,57 +88,43 @@ impl Server {
         // A proxy opens connections in advance, and fails a request that crosses the closing of an idle connection.
         let (first_request, idle) = if peer.is_trusted { (AGE_MAX, AGE_MAX) } else { (read, IDLE_TIMEOUT) };
         let activity = Activity::new(Timeouts { first_request, idle, headers: read, write: WRITE_TIMEOUT });
-        let io = TokioIo::new(TrackedStream::new(stream, activity.clone()));
+        let io = Box::new(TrackedStream::new(stream, activity.clone()));
         let closing = CancellationToken::new();
         let server = self.clone();
         let tracked = activity.clone();
         let requests_closing = closing.clone();
-        let service = hyper::service::service_fn(move |incoming: Request<Incoming>| {
+        let handler = Handler::new(move |incoming| {
             let in_progress = tracked.begin_request(incoming.version() == Version::HTTP_2);
             let state = server.state.clone();
             let routes = server.routes.clone();
             let closing = requests_closing.clone();
-            // hyper keeps the space of this future for as long as the response's stream is open.
-            Box::pin(async move {
+            async move {
                 let mut response = request::respond(state, routes, incoming.map(Body::new), peer, closing).await;
                 if !peer.is_trusted {
                     never_index(response.headers_mut());
                 }
-                Ok::<_, Infallible>(keep_until_sent(response, in_progress))
-            })
+                Ok(keep_until_sent(response, in_progress))
+            }
         });
         let supervision = Supervision { draining, closing, activity, peer };
-        if is_http2 {
-            let connection = pin!(self.http2.serve_connection(io, service));
-            self.supervise(connection, |connection| connection.graceful_shutdown(), &supervision).await;
-        } else {
-            let connection = pin!(self.http.serve_connection(io, service));
-            self.supervise(connection, |connection| connection.graceful_shutdown(), &supervision).await;
-        }
+        let ending = pin!(self.ending(&supervision));
+        let _ = connection(io, handler, is_http2).serve(ending, GRACE).await;
     }
 
-    /// Runs `connection` until it ends, or must be ended with `shut_down`.
-    async fn supervise<C: Future>(
-        &self,
-        mut connection: Pin<&mut C>,
-        shut_down: impl FnOnce(Pin<&mut C>),
-        Supervision { draining, closing, activity, peer }: &Supervision,
-    ) {
+    /// Completes when the connection must end.
+    async fn ending(&self, Supervision { draining, closing, activity, peer }: &Supervision) -> Ending {
         let expires_at = Instant::now() + (AGE_MAX - jitter(&self.state.env, AGE_JITTER));
         let ending = tokio::select! {
             biased;
             () = self.wait_for_drain(draining) => Ending::Expired,
-            ending = activity.supervise(connection.as_mut(), expires_at) => ending,
+            ending = activity.ending(expires_at) => ending,
         };
         match ending {
             Ending::Closed => {}
             Ending::Stalled => tracing::debug!(peer = %peer.address, "closed the connection of a slow client"),
-            Ending::Expired => {
-                closing.cancel();
-                shut_down(connection.as_mut());
-                let _ = timeout(GRACE, connection).await;
-            }
+            Ending::Expired => closing.cancel(),
         }
+        ending
     }
 
     async fn wait_for_drain(&self, draining: &CancellationToken) {
@@ -176,32 +153,17 @@ fn jitter(env: &Env, max: Duration) -> Duration {
     max * u32::from(u16::from_be_bytes(env.random())) / (1 << u16::BITS)
 }
 
-/// hyper and hyper-util each have a builder with these methods, but no trait for them.
-macro_rules! configure_http2 {
-    ($builder:expr) => {
-        $builder
-            .timer(TokioTimer::new())
-            .max_header_list_size(HEADER_BYTES_MAX)
-            .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
-            .keep_alive_interval(KEEPALIVE_INTERVAL)
-            .keep_alive_timeout(KEEPALIVE_TIMEOUT)
-    };
-}
-
-fn builder() -> Builder<TokioExecutor> {
-    let mut builder = Builder::new(TokioExecutor::new());
-    // hyper's header timeout would also run while the connection is idle.
-    builder.http1().header_read_timeout(None).max_buf_size(HEADER_BYTES_MAX as usize);
-    configure_http2!(builder.http2());
-    builder
-}
-
-/// Unlike [`builder`], this can turn off HPACK's dynamic table for requests. That table would hold tokens and DPoP
-/// proofs, and through them their buffers, for as long as the connection is idle.
-fn http2_builder() -> http2::Builder<TokioExecutor> {
-    let mut builder = http2::Builder::new(TokioExecutor::new());
-    configure_http2!(builder).header_table_size(0);
-    builder
+/// `is_http2` says whether the TLS handshake has chosen HTTP/2.
+fn connection(io: Box<TrackedStream>, handler: Handler, is_http2: bool) -> Connection {
+    let mut http2 = kindred_http::http2(HEADER_BYTES_MAX, STREAMS_PER_CONNECTION_MAX);
+    http2.keep_alive_interval(KEEPALIVE_INTERVAL).keep_alive_timeout(KEEPALIVE_TIMEOUT);
+    if is_http2 {
+        // HPACK's dynamic table would hold tokens and DPoP proofs, and through them their buffers, for as long as the
+        // connection is idle.
+        Connection::http2(http2.header_table_size(0), io, handler)
+    } else {
+        Connection::either(kindred_http::http1(HEADER_BYTES_MAX as usize), http2, io, handler)
+    }
 }
 
 /// Keeps response headers out of HPACK's dynamic table, which grows to several KiB and saves a device few bytes.
@@ -211,7 +173,6 @@ fn never_index(headers: &mut HeaderMap) {
 
 #[cfg(test)]
 mod tests {
-    use std::future::pending;
 
     use futures::future::join_all;
     use kindred_wire::net::Tcp;
@@ -238,11 +199,9 @@ mod tests {
                 activity: Activity::new(Timeouts { first_request: never, idle: never, headers: never, write: never }),
                 peer: Peer::new([192, 0, 2, 1].into(), &[]),
             };
-            let connection = pin!(pending::<()>());
-            let mut age = None;
-            server.supervise(connection, |_| age = Some(opened.elapsed()), &supervision).await;
+            assert_eq!(server.ending(&supervision).await, Ending::Expired);
             assert!(supervision.closing.is_cancelled());
-            age.unwrap()
+            opened.elapsed()
         };
         let ages = join_all((0..200).map(|number: u32| closing_age(number))).await;
         let quarter = (*range.end() - *range.start()) / 4;

@@ -14,14 +14,11 @@ use std::time::Duration;
 use futures::future::Either;
 use futures::{FutureExt as _, TryFutureExt as _};
 use http::{Request, Response};
-use hyper::body::Incoming;
-use hyper::server::conn::http2;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use kindred_admission::{ConnectionLoad, LowPriorityQueue};
 use kindred_core::env::Env;
 use kindred_frontend::log_limiter::LogLimiter;
 use kindred_frontend::middleware::router::{Connection, ResponseBody, Router, Services};
+use kindred_http::Ending;
 use kindred_wire::accept::{NetListener, accept_until};
 use kindred_wire::caller::{Caller, Role};
 use kindred_wire::calls::DirectServer;
@@ -30,7 +27,7 @@ use kindred_wire::methods::{self, METHODS};
 use kindred_wire::net::{Listener, Stream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{Semaphore, watch};
-use tokio::time::{Instant, Sleep, sleep, sleep_until, timeout};
+use tokio::time::{Instant, Sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tonic::service::Routes;
@@ -179,14 +176,11 @@ impl GrpcServer {
         Some((stream, caller))
     }
 
-    async fn serve(&self, stream: Stream, caller: Caller, stop: CancellationToken) {
+    async fn serve(self: &Arc<Self>, stream: Stream, caller: Caller, stop: CancellationToken) {
         let limits = &self.limits;
-        let mut builder = http2::Builder::new(TokioExecutor::new());
-        builder
-            .timer(TokioTimer::new())
+        let mut settings = kindred_http::http2(limits.header_bytes_max, limits.streams_per_connection_max);
+        settings
             .auto_date_header(false)
-            .max_concurrent_streams(limits.streams_per_connection_max)
-            .max_header_list_size(limits.header_bytes_max)
             .initial_stream_window_size(4 << 20)
             .initial_connection_window_size(16 << 20)
             .keep_alive_interval(limits.keepalive_interval)
@@ -194,37 +188,33 @@ impl GrpcServer {
         let peer = Connection { caller, load: Some(ConnectionLoad::new(limits.streams_per_connection_max)) };
         // Decryption and framing are much of a refusal's cost, so the connection itself has low priority until its
         // first urgent call.
-        let has_urgent_calls = AtomicBool::new(false);
-        let is_urgent = || has_urgent_calls.load(Ordering::Relaxed);
-        let service =
-            service_fn(|request: Request<Incoming>| self.call(request.map(Body::new), &peer, &has_urgent_calls));
+        let has_urgent_calls = Arc::new(AtomicBool::new(false));
+        let handler = kindred_http::Handler::new({
+            let server = self.clone();
+            let has_urgent_calls = has_urgent_calls.clone();
+            move |request| {
+                let response = server.call(request.map(Body::new), &peer, &has_urgent_calls);
+                response.map_ok(|response| response.map(axum::body::Body::new))
+            }
+        });
         let stream = Coalesced::new(PrefaceDeadline::new(stream, limits.handshake_timeout));
-        let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
-        let mut is_draining = false;
-        let mut timer = pin!(sleep(jittered(self.connection_age, &self.env)));
-        let mut shortened = pin!(reach_age(Instant::now(), self.shortened_age.clone()));
-        loop {
+        let connection = kindred_http::Connection::http2(&settings, Box::new(stream), handler);
+        let opened = Instant::now();
+        let expires_at = opened + jittered(self.connection_age, &self.env);
+        let ending = pin!(async {
             tokio::select! {
                 biased;
-                served = self.low_priority.run_unless(connection.as_mut(), is_urgent) => {
-                    if let Err(error) = served {
-                        tracing::debug!(listener = self.name, %error, "connection failed");
-                    }
-                    return;
-                }
-                () = stop.cancelled(), if !is_draining => {}
-                () = shortened.as_mut(), if !is_draining => {}
-                () = timer.as_mut() => {
-                    if is_draining {
-                        return;
-                    }
+                () = stop.cancelled() => {}
+                () = reach_age(opened, self.shortened_age.clone()) => {}
+                () = sleep_until(expires_at) => {
                     metrics::counter!(CONNECTIONS_AGED, "listener" => self.name).increment(1);
                 }
             }
-            // GOAWAY: refuse new calls and let in-flight ones finish.
-            connection.as_mut().graceful_shutdown();
-            is_draining = true;
-            timer.as_mut().reset(Instant::now() + limits.connection_grace);
+            Ending::Expired
+        });
+        let serving = pin!(connection.serve(ending, limits.connection_grace));
+        if let Err(error) = self.low_priority.run_unless(serving, || has_urgent_calls.load(Ordering::Relaxed)).await {
+            tracing::debug!(listener = self.name, %error, "connection failed");
         }
     }
 }

@@ -15,9 +15,7 @@ use axum::Router;
 use http::header::CONNECTION;
 use http::{HeaderValue, Request};
 use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
+use kindred_http::{Connection, Ending, Handler};
 use kindred_wire::net::Stream;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -79,33 +77,27 @@ impl Activity {
 }
 
 /// Serves requests until the client closes the connection, a phase times out or a response is sent after `age`.
-pub(super) async fn serve(mut stream: Stream, router: Router, activity: Activity, age: Duration) {
+pub(super) async fn serve(stream: Stream, router: Router, activity: Activity, age: Duration) {
     let expiry = Instant::now() + age;
     let handling = activity.clone();
-    let service = service_fn(move |request| respond(router.clone(), request, handling.clone(), expiry));
-    let served = {
-        let io = TokioIo::new(TrackedStream { stream: &mut stream, activity: activity.clone() });
-        let mut builder = http1::Builder::new();
-        builder.header_read_timeout(None).max_buf_size(HEADER_BYTES_MAX);
-        let mut connection = pin!(builder.serve_connection(io, service));
-        let mut timer = pin!(sleep_until(activity.deadline()));
-        std::future::poll_fn(|cx| {
-            if let Poll::Ready(served) = connection.as_mut().poll(cx) {
-                return Poll::Ready(Some(served));
-            }
-            // The phase changes only while the connection is polled.
-            if timer.deadline() != activity.deadline() {
-                timer.as_mut().reset(activity.deadline());
-            }
-            timer.as_mut().poll(cx).map(|()| None)
-        })
-        .await
-    };
-    match served {
-        None => return tracing::debug!("plaintext HTTP connection timed out"),
-        Some(Err(error)) => tracing::debug!(%error, "plaintext HTTP connection failed"),
-        Some(Ok(())) => {}
+    let handler = Handler::new(move |request| respond(router.clone(), request, handling.clone(), expiry));
+    let stream = Arc::new(Mutex::new(stream));
+    let io = Box::new(TrackedStream { stream: stream.clone(), activity: activity.clone() });
+    let connection = Connection::http1(&kindred_http::http1(HEADER_BYTES_MAX), io, handler);
+    let mut timer = pin!(sleep_until(activity.deadline()));
+    let ending = pin!(std::future::poll_fn(|cx| {
+        // The phase changes only while the connection is polled.
+        if timer.deadline() != activity.deadline() {
+            timer.as_mut().reset(activity.deadline());
+        }
+        timer.as_mut().poll(cx).map(|()| Ending::Stalled)
+    }));
+    match connection.serve(ending, Duration::ZERO).await {
+        Ok(Ending::Closed) => {}
+        Ok(_) => return tracing::debug!("plaintext HTTP connection timed out"),
+        Err(error) => tracing::debug!(%error, "plaintext HTTP connection failed"),
     }
+    let Some(mut stream) = Arc::into_inner(stream).map(Mutex::into_inner) else { return };
     // Closing a socket with unread input resets it, and the client may then lose the response (RFC 9112 §9.6).
     activity.enter(Phase::Idle);
     let _ = timeout(LINGER_TIMEOUT, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
@@ -152,15 +144,16 @@ impl Body for TrackedBody {
 }
 
 /// A stream that ends the idle phase when a byte arrives.
-struct TrackedStream<'a> {
-    stream: &'a mut Stream,
+struct TrackedStream {
+    /// Shared with [`serve`], which reads on after the connection has ended.
+    stream: Arc<Mutex<Stream>>,
     activity: Activity,
 }
 
-impl AsyncRead for TrackedStream<'_> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+impl AsyncRead for TrackedStream {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
-        ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
+        ready!(Pin::new(&mut *self.stream.lock()).poll_read(cx, buf))?;
         if buf.filled().len() > before && self.activity.idle_since().is_some() {
             self.activity.enter(Phase::ReadingHeaders);
         }
@@ -168,14 +161,14 @@ impl AsyncRead for TrackedStream<'_> {
     }
 }
 
-impl AsyncWrite for TrackedStream<'_> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, buf)
+impl AsyncWrite for TrackedStream {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut *self.stream.lock()).poll_write(cx, buf)
     }
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.stream.lock()).poll_flush(cx)
     }
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.stream.lock()).poll_shutdown(cx)
     }
 }
