@@ -1,18 +1,15 @@
-//! A keyed rate limit: `governor`'s GCRA on the injected clock, over a bounded table that supports refunds.
+//! A keyed rate limit on the injected clock, over a bounded table that supports refunds.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
-use governor::middleware::NoOpMiddleware;
-use governor::nanos::Nanos;
-use governor::state::StateStore;
-use governor::{Quota, RateLimiter};
 use parking_lot::Mutex;
 
 use crate::Key;
 use crate::expiring::Expiring;
 use crate::limits::RATE_KEYS_MAX;
+use crate::rate::Rate;
 use crate::refusal::{Refusal, Scope};
 
 /// The node's monotonic clock.
@@ -36,95 +33,66 @@ impl Clock {
     }
 }
 
-impl governor::clock::Clock for Clock {
-    type Instant = Nanos;
-
-    fn now(&self) -> Nanos {
-        Nanos::from(self.now_ms().saturating_mul(1_000_000))
-    }
-}
-
-#[derive(Clone, PartialEq, Eq, Hash)]
-struct Access {
-    key: Key,
-    is_dry_run: bool,
-}
-
-/// For each key, the time in nanoseconds at which its budget is full again. An absent key has a full budget, so
-/// flooding the table can refuse nobody.
-#[derive(Clone)]
-struct Table(Arc<Mutex<Expiring<Key, ()>>>);
-
-impl StateStore for Table {
-    type Key = Access;
-
-    fn measure_and_replace<T, F, E>(&self, access: &Access, decide: F) -> Result<T, E>
-    where
-        F: Fn(Option<Nanos>) -> Result<(T, Nanos), E>,
-    {
-        let mut table = self.0.lock();
-        let (outcome, full_at) = decide(table.expiry(&access.key).map(Nanos::from))?;
-        if !access.is_dry_run {
-            table.insert(access.key.clone(), (), full_at.as_u64());
-        }
-        Ok(outcome)
-    }
-}
-
 /// A rate for each key. It tracks [`RATE_KEYS_MAX`] keys.
 pub struct RateLimit {
     scope: Scope,
-    limiter: RateLimiter<Access, Table, Clock, NoOpMiddleware<Nanos>>,
-    table: Table,
-    /// The time that one attempt takes to replenish.
-    interval: Nanos,
+    rate: Rate,
+    clock: Clock,
+    /// A key expires when its budget is full again. An absent key has a full budget, so flooding the table can refuse
+    /// nobody.
+    table: Mutex<Expiring<Key, ()>>,
 }
 
 impl RateLimit {
     /// `None` for a rate of 0, which means no limit.
     pub fn per_minute(scope: Scope, rate: u32, clock: &Clock) -> Option<Self> {
-        Some(Self::new(scope, Quota::per_minute(NonZeroU32::new(rate)?), clock))
+        let rate = NonZeroU32::new(rate)?;
+        Some(Self::new(scope, Rate::new(rate, Duration::from_secs(60)).with_burst(rate), clock))
     }
 
     pub(crate) fn per_second(scope: Scope, rate: NonZeroU32, clock: &Clock) -> Self {
-        Self::new(scope, Quota::per_second(rate), clock)
+        Self::with_burst(scope, rate, rate, clock)
     }
 
     pub fn with_burst(scope: Scope, per_second: NonZeroU32, burst: NonZeroU32, clock: &Clock) -> Self {
-        Self::new(scope, Quota::per_second(per_second).allow_burst(burst), clock)
+        Self::new(scope, Rate::new(per_second, Duration::from_secs(1)).with_burst(burst), clock)
     }
 
-    fn new(scope: Scope, quota: Quota, clock: &Clock) -> Self {
-        let table = Table(Arc::new(Mutex::new(Expiring::new(RATE_KEYS_MAX))));
-        let limiter = RateLimiter::new(quota, table.clone(), clock.clone());
-        Self { scope, limiter, table, interval: quota.replenish_interval().into() }
+    fn new(scope: Scope, rate: Rate, clock: &Clock) -> Self {
+        Self { scope, rate, clock: clock.clone(), table: Mutex::new(Expiring::new(RATE_KEYS_MAX)) }
     }
 
     /// Fails if [`Self::charge`] would. Changes nothing.
     pub(crate) fn check(&self, key: &[u8]) -> Result<(), Refusal> {
-        self.decide(&Access { key: key.into(), is_dry_run: true })
+        let key = Key::from(key);
+        self.decide(self.table.lock().expiry(&key)).map(drop)
     }
 
     /// Counts one attempt of `key`, unless its budget is used up.
     pub fn charge(&self, key: &[u8]) -> Result<(), Refusal> {
-        self.decide(&Access { key: key.into(), is_dry_run: false })
+        let key = Key::from(key);
+        let mut table = self.table.lock();
+        let full_at = self.decide(table.expiry(&key))?;
+        table.insert(key, (), full_at);
+        Ok(())
     }
 
     pub(crate) fn refund(&self, key: &[u8]) {
         let key = Key::from(key);
-        let mut table = self.table.0.lock();
+        let mut table = self.table.lock();
         if let Some(full_at) = table.expiry(&key) {
-            table.insert(key, (), full_at.saturating_sub(self.interval.as_u64()));
+            table.insert(key, (), self.rate.refund(full_at));
         }
     }
 
-    fn decide(&self, access: &Access) -> Result<(), Refusal> {
-        self.limiter.check_key(access).map_err(|refused| {
-            let wait = refused.wait_time_from(governor::clock::Clock::now(self.limiter.clock()));
-            // The clock counts whole milliseconds.
-            let wait_ms = u64::try_from(wait.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
-            Refusal { scope: self.scope, retry_after: Duration::from_millis(wait_ms.max(1)) }
-        })
+    /// Returns the budget after one more attempt, if it allows one.
+    fn decide(&self, full_at: Option<u64>) -> Result<u64, Refusal> {
+        let full_at = full_at.unwrap_or_default();
+        let now_ms = self.clock.now_ms();
+        match self.rate.wait_ms(full_at, now_ms) {
+            0 => Ok(self.rate.charge(full_at, now_ms)),
+            wait_ms => Err(Refusal { scope: self.scope, retry_after: Duration::from_millis(wait_ms) }),
+        }
     }
 }
 
@@ -160,7 +128,7 @@ mod tests {
         let limit = limit(5);
         drain(&limit, b"heavy");
         assert!((0..RATE_KEYS_MAX + 100).all(|key| limit.charge(&key.to_be_bytes()).is_ok()));
-        assert_eq!(limit.table.0.lock().len(), RATE_KEYS_MAX);
+        assert_eq!(limit.table.lock().len(), RATE_KEYS_MAX);
         assert_eq!((drain(&limit, b"heavy"), drain(&limit, b"newcomer")), (0, 5));
     }
 }

@@ -1,13 +1,14 @@
 //! Limits how many changes each backend makes, so that one with a bug cannot sign everyone out.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
+use std::time::Duration;
 
+use kindred_admission::Rate;
 use kindred_wire::reason::Reason;
 use kindred_wire::status::{Failure, SCOPE, WHY};
 
 use crate::keys::Backend;
-
-const NANOS_PER_MS: u128 = 1_000_000;
 
 /// A backend may use a whole allowance at once. It then refills evenly over its period.
 #[derive(Clone, Copy, Debug)]
@@ -18,50 +19,44 @@ pub struct ChangeLimits {
 
 struct Allowance {
     period: &'static str,
-    period_ns: u128,
+    rate: Rate,
     changes: u32,
 }
 
-impl Allowance {
-    fn cost_ns(&self) -> u128 {
-        self.period_ns / u128::from(self.changes.max(1))
-    }
-}
-
-/// The generic cell rate algorithm, with two periods that are charged and refunded together.
+/// Two allowances for each backend, which are charged and refunded together.
 pub(crate) struct ChangeBudgets {
     allowances: [Allowance; 2],
     /// When each allowance of a backend is full again, in monotonic nanoseconds.
-    full_at: BTreeMap<Backend, [u128; 2]>,
+    full_at: BTreeMap<Backend, [u64; 2]>,
 }
 
 impl ChangeBudgets {
     pub(crate) fn new(ChangeLimits { per_minute, per_day }: ChangeLimits) -> Self {
-        let allowance = |period, ms: u128, changes| Allowance { period, period_ns: ms * NANOS_PER_MS, changes };
-        let allowances = [allowance("minute", 60_000, per_minute), allowance("day", 86_400_000, per_day)];
+        let allowance = |period, seconds, changes| {
+            let rate = Rate::new(NonZeroU32::new(changes).unwrap_or(NonZeroU32::MIN), Duration::from_secs(seconds));
+            Allowance { period, rate, changes }
+        };
+        let allowances = [allowance("minute", 60, per_minute), allowance("day", 86_400, per_day)];
         Self { allowances, full_at: BTreeMap::new() }
     }
 
     pub(crate) fn charge(&mut self, backend: &Backend, now_ms: u64) -> Result<(), Failure> {
-        let now = u128::from(now_ms) * NANOS_PER_MS;
         let full_at = self.full_at.entry(backend.clone()).or_default();
-        let after = [0, 1].map(|at| full_at[at].max(now) + self.allowances[at].cost_ns());
-        let waits = self.allowances.iter().zip(after).map(|(it, after)| (after.saturating_sub(now + it.period_ns), it));
-        let Some((wait_ns @ 1.., Allowance { period, changes, .. })) = waits.max_by_key(|(wait_ns, _)| *wait_ns) else {
-            *full_at = after;
+        let waits = self.allowances.iter().zip(*full_at).map(|(it, full_at)| (it.rate.wait_ms(full_at, now_ms), it));
+        let Some((wait_ms @ 1.., Allowance { period, changes, .. })) = waits.max_by_key(|(wait_ms, _)| *wait_ms) else {
+            *full_at = [0, 1].map(|at| self.allowances[at].rate.charge(full_at[at], now_ms));
             return Ok(());
         };
         let why = format!(
             "the backend `{backend}` has used its {changes} changes per {period} at this node; try again later, or \
              raise `backend.changes_per_{period}`"
         );
-        let wait_ms = u64::try_from(wait_ns.div_ceil(NANOS_PER_MS)).unwrap_or(u64::MAX);
         Err(Failure::new(Reason::RateLimited).with(SCOPE, "backend").with(WHY, why).after(wait_ms))
     }
 
     pub(crate) fn refund(&mut self, backend: &Backend) {
         for (full_at, allowance) in self.full_at.get_mut(backend).into_iter().flatten().zip(&self.allowances) {
-            *full_at = full_at.saturating_sub(allowance.cost_ns());
+            *full_at = allowance.rate.refund(*full_at);
         }
     }
 }

@@ -6,17 +6,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use http::header::{ACCEPT, USER_AGENT};
-use http::{Request, StatusCode, Uri};
-use http_body_util::{BodyExt as _, Empty, Limited};
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
+use http::header::ACCEPT;
+use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
+use http_body_util::{BodyExt as _, Limited};
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey};
 use kindred_wire::net::BoxError;
 use parking_lot::Mutex;
+use reqwest::{Client, Request};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -85,7 +81,7 @@ struct Key {
 
 pub(crate) struct KeyCache {
     source: JwksSource,
-    http: Client<HttpsConnector<HttpConnector>, Empty<Bytes>>,
+    http: Client,
     /// The keys and when they were loaded.
     keys: Mutex<Option<(Vec<Key>, Instant)>>,
     /// When an unknown key last caused a load. Locked during that load, so that concurrent callers wait for it.
@@ -101,8 +97,7 @@ impl KeyCache {
             Location::Url(_) => None,
         };
         let is_https = matches!(&source.0, Location::Url(url) if url.scheme_str() == Some("https"));
-        let http =
-            Client::builder(TokioExecutor::new()).pool_max_idle_per_host(0).build(connector(is_https).map_err(failed)?);
+        let http = client(is_https).map_err(failed)?;
         Ok(Arc::new(Self { source: source.clone(), http, keys: Mutex::new(keys), reloaded_at: Default::default() }))
     }
 
@@ -164,13 +159,12 @@ impl KeyCache {
     }
 
     async fn fetch(&self, url: &Uri) -> Result<Vec<Key>, BoxError> {
-        let request = Request::get(url).header(ACCEPT, "application/json").header(USER_AGENT, "kindred-gateway");
-        let request = request.body(Empty::new())?;
-        let response = self.http.request(request).await?;
+        // `Client::get` would send the URL's user name and password as credentials.
+        let response = self.http.execute(Request::new(Method::GET, url.to_string().parse()?)).await?;
         if response.status() != StatusCode::OK {
             return Err(format!("HTTP status {}; {}", response.status(), status_advice(response.status())).into());
         }
-        parse(&Limited::new(response.into_body(), BYTES_MAX).collect().await?.to_bytes())
+        parse(&Limited::new(reqwest::Body::from(response), BYTES_MAX).collect().await?.to_bytes())
     }
 }
 
@@ -183,22 +177,24 @@ fn status_advice(status: StatusCode) -> &'static str {
     }
 }
 
-/// Only https needs the system's CA certificates, which a minimal container may lack.
-fn connector(is_https: bool) -> Result<HttpsConnector<HttpConnector>, BoxError> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = if is_https {
-        let builder = HttpsConnectorBuilder::new().with_provider_and_native_roots(provider);
-        builder.map_err(|error| format!("{error}; install CA certificates or set SSL_CERT_FILE"))?
-    } else {
-        let config = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-        let config = config.with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth();
-        HttpsConnectorBuilder::new().with_tls_config(config)
-    };
-    Ok(builder.https_or_http().enable_http1().build())
+fn client(is_https: bool) -> Result<Client, BoxError> {
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let client = Client::builder()
+        .redirect(reqwest::redirect::Policy::none())
+        .no_proxy()
+        .http1_only()
+        .pool_max_idle_per_host(0)
+        .user_agent("kindred-gateway")
+        .default_headers(HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static("application/json"))]));
+    // Only https needs the system's CA certificates, which a minimal container may lack.
+    let client = if is_https { client } else { client.tls_certs_only([]) };
+    Ok(client.build().map_err(|error| format!("{}; install CA certificates or set SSL_CERT_FILE", describe(&error)))?)
 }
 
 fn describe(error: &(dyn std::error::Error + 'static)) -> String {
     let causes = std::iter::successors(Some(error), |error| error.source());
+    // reqwest's own message only repeats the URL.
+    let causes = causes.filter(|error| !error.is::<reqwest::Error>() || error.source().is_none());
     let text = causes.map(ToString::to_string).collect::<Vec<_>>().join(": ");
     if text.contains("UnknownIssuer") { format!("{text}; set SSL_CERT_FILE to the provider's CA bundle") } else { text }
 }
