@@ -72,27 +72,7 @@ use futures::future::join3;
 use kindred_core::env::Env;
 use kindred_core::limits::ACCOUNT_RECOVERY_WAIT_MS_DEFAULT;
 pub use kindred_wire::calls::REQUEST_BYTES_MAX;
-use kindred_wire::pb::account::v1::account_recovery_server::AccountRecoveryServer;
-use kindred_wire::pb::account::v1::account_server::AccountServer;
-use kindred_wire::pb::account::v1::lifecycle_server::LifecycleServer;
-use kindred_wire::pb::admin::v1::accounts_server::AccountsServer;
-use kindred_wire::pb::admin::v1::admin_server::AdminServer;
-use kindred_wire::pb::admin::v1::backups_server::BackupsServer;
-use kindred_wire::pb::admin::v1::bootstrap_server::BootstrapServer;
-use kindred_wire::pb::admin::v1::linking_server::LinkingServer;
-use kindred_wire::pb::admin::v1::placement_server::PlacementServer;
-use kindred_wire::pb::edge::v1::keys_server::KeysServer;
-use kindred_wire::pb::edge::v1::revocations_server::RevocationsServer;
-use kindred_wire::pb::edge::v1::watches_server::WatchesServer;
-use kindred_wire::pb::events::v1::events_server::EventsServer;
-use kindred_wire::pb::handoff::v1::handoff_server::HandoffServer;
-use kindred_wire::pb::pairing::v1::pairing_server::PairingServer;
-use kindred_wire::pb::session::v1::nonces_server::NoncesServer;
-use kindred_wire::pb::session::v1::session_server::SessionServer;
-use kindred_wire::pb::status::v1::inspection_server::InspectionServer;
-use kindred_wire::pb::status::v1::status_server::StatusServer;
 use kindred_wire::shards::{BoxFuture, FailpointHook, Shards};
-use tonic::codec::CompressionEncoding::Gzip;
 use tower::ServiceExt as _;
 
 use crate::account::AccountService;
@@ -109,6 +89,7 @@ use crate::handoff::HandoffService;
 pub use crate::health::history::HealthHistory;
 use crate::linking::LinkingService;
 use crate::linking::controller::RolloutController;
+use crate::middleware::dispatch;
 use crate::middleware::operator_log::Logged;
 use crate::middleware::router::Services;
 use crate::multiplex::WatchesService;
@@ -201,38 +182,38 @@ pub fn frontend(
 ) -> Frontend {
     metrics::describe();
     let shared = &Subsystems::new(shards, failpoints, env, signing, &limits.admission);
-    // tonic applies the size limit both before and after decompression. Its servers have no common trait for this.
     macro_rules! server {
         ($server:ident, $service:expr) => {
             server!($server, $service, limits.request_bytes_max)
         };
         ($server:ident, $service:expr, $bytes_max:expr) => {
-            $server::new(Logged($service, shared.monitor.clone()))
-                .accept_compressed(Gzip)
-                .max_decoding_message_size($bytes_max)
+            dispatch::$server(Logged($service, shared.monitor.clone()), $bytes_max)
         };
     }
     let services = REFLECTION
         .clone()
-        .with(server!(AdminServer, AdminService::new(shared), IMPORT_BYTES_MAX))
-        .with(server!(AccountsServer, AccountsService::new(shared)))
-        .with(server!(BootstrapServer, BootstrapService::new(shared)))
-        .with(server!(BackupsServer, BackupsService::new(shared)))
-        .with(server!(LinkingServer, LinkingService::new(shared)))
-        .with(server!(PlacementServer, PlacementService::new(shared)))
-        .with(server!(AccountServer, AccountService::new(shared, limits.reuses_deleted_ids)))
-        .with(server!(LifecycleServer, LifecycleService::new(shared)))
-        .with(server!(EventsServer, EventsService::new(shared)))
-        .with(server!(AccountRecoveryServer, AccountRecoveryService::new(shared, limits.account_recovery_wait)))
-        .with(server!(SessionServer, SessionService::new(shared)))
-        .with(server!(RevocationsServer, RevocationsService::new(shared)))
-        .with(server!(WatchesServer, WatchesService::new(shared, limits.call_timeout)))
-        .with(server!(PairingServer, PairingService::new(shared, limits.call_timeout)))
-        .with(server!(NoncesServer, NoncesService::new(shared)))
-        .with(server!(StatusServer, StatusService::new(shared)))
-        .with(server!(InspectionServer, InspectionService::new(shared)))
-        .with(server!(HandoffServer, HandoffService::new(shared)))
-        .with(server!(KeysServer, KeysService::new(&shared.router, &shared.signer)));
+        .with_methods(server!(admin_server, AdminService::new(shared), IMPORT_BYTES_MAX))
+        .with_methods(server!(accounts_server, AccountsService::new(shared)))
+        .with_methods(server!(bootstrap_server, BootstrapService::new(shared)))
+        .with_methods(server!(backups_server, BackupsService::new(shared)))
+        .with_methods(server!(linking_server, LinkingService::new(shared)))
+        .with_methods(server!(placement_server, PlacementService::new(shared)))
+        .with_methods(server!(account_server, AccountService::new(shared, limits.reuses_deleted_ids)))
+        .with_methods(server!(lifecycle_server, LifecycleService::new(shared)))
+        .with_methods(server!(events_server, EventsService::new(shared)))
+        .with_methods(server!(
+            account_recovery_server,
+            AccountRecoveryService::new(shared, limits.account_recovery_wait)
+        ))
+        .with_methods(server!(session_server, SessionService::new(shared)))
+        .with_methods(server!(revocations_server, RevocationsService::new(shared)))
+        .with_methods(server!(watches_server, WatchesService::new(shared, limits.call_timeout)))
+        .with_methods(server!(pairing_server, PairingService::new(shared, limits.call_timeout)))
+        .with_methods(server!(nonces_server, NoncesService::new(shared)))
+        .with_methods(server!(status_server, StatusService::new(shared)))
+        .with_methods(server!(inspection_server, InspectionService::new(shared)))
+        .with_methods(server!(handoff_server, HandoffService::new(shared)))
+        .with_methods(server!(keys_server, KeysService::new(&shared.router, &shared.signer)));
     let history = shared.monitor.history.clone();
     let tasks = join3(RolloutController::new(shared).run(), Detector::new(shared).run(), history.clone().run());
     let webhooks = Arc::new(WebhookSender::new(shared));

@@ -26,6 +26,11 @@ const BUFFER_BYTES: usize = 1024;
 /// Bytes of a stream's ready messages that are collected before they are sent. This is tonic's default.
 const YIELD_BYTES: usize = 32 * 1024;
 
+/// The buffer sizes of every call.
+pub fn buffer_settings() -> BufferSettings {
+    BufferSettings::new(BUFFER_BYTES, YIELD_BYTES)
+}
+
 /// The memory layout of a decoded message. build.rs implements it for every message of the public services.
 pub trait DecodedSize {
     /// True for request messages, the only ones that are checked.
@@ -88,7 +93,7 @@ impl<M: Message> Encoder for Writer<M> {
     }
 
     fn buffer_settings(&self) -> BufferSettings {
-        BufferSettings::new(BUFFER_BYTES, YIELD_BYTES)
+        buffer_settings()
     }
 }
 
@@ -105,7 +110,7 @@ impl<M: Message + Default + DecodedSize> Decoder for Reader<M> {
     }
 
     fn buffer_settings(&self) -> BufferSettings {
-        BufferSettings::new(BUFFER_BYTES, YIELD_BYTES)
+        buffer_settings()
     }
 }
 

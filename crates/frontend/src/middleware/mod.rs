@@ -1,6 +1,7 @@
-//! What wraps the services: routing, authorization, error details and the log of operator actions.
+//! What wraps the services: routing, authorization, decoding, error details and the log of operator actions.
 
 mod authz;
+pub(crate) mod dispatch;
 mod error_details;
 pub(crate) mod operator_log;
 pub mod router;

@@ -37,14 +37,15 @@ const WITHOUT_EXTENSIONS: [&str; 5] = [
 ];
 
 type Reply = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+pub(crate) type Handler = Arc<dyn Fn(Request<Body>) -> Reply + Send + Sync>;
 
-/// gRPC services by name.
+/// gRPC services, or their single methods, by name.
 #[derive(Clone, Default)]
 pub struct Services(BTreeMap<&'static str, Mounted>);
 
 #[derive(Clone)]
 struct Mounted {
-    handler: Arc<dyn Fn(Request<Body>) -> Reply + Send + Sync>,
+    handler: Handler,
     /// The longest deadline of a public service. Other services get no deadline and no added error details.
     timeout: Option<Duration>,
 }
@@ -66,6 +67,16 @@ impl Services {
     ) -> Self {
         self.0.insert(service, Mounted { handler: Arc::new(handler), timeout: None });
         self
+    }
+
+    pub(crate) fn with_methods(mut self, methods: Vec<(&'static str, Handler)>) -> Self {
+        self.0.extend(methods.into_iter().map(|(name, handler)| (name, Mounted { handler, timeout: None })));
+        self
+    }
+
+    fn find(&self, method: &str) -> Option<&Mounted> {
+        let (service, _) = method.split_once('/')?;
+        self.0.get(service).or_else(|| self.0.get(method))
     }
 
     /// Gives the services that were added so far a deadline of at most `timeout`, and error details.
@@ -125,7 +136,7 @@ impl Router {
     fn build(services: &Services, authorizer: Option<Authorizer>, env: &Env) -> Self {
         let routes = METHODS.iter().map(|method| Route {
             method,
-            service: method.name().split_once('/').and_then(|(service, _)| services.0.get(service)).cloned(),
+            service: services.find(method.name()).cloned(),
             has_extensions: !WITHOUT_EXTENSIONS.contains(&method.name()),
             latency: Default::default(),
         });

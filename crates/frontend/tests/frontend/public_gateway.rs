@@ -8,9 +8,11 @@ use futures::channel::mpsc;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 use kindred_client::LinkedDevice;
+use kindred_frontend::middleware::router::{Router, Services};
 use kindred_gateway::{Config, Ownership, PublicGateway};
+use kindred_wire::calls::calls;
 use kindred_wire::convert::raw;
-use kindred_wire::net::{Listener, Net, Stream, Tcp, channel, incoming};
+use kindred_wire::net::{Listener, Net, Stream, Tcp};
 use kindred_wire::pb::edge::v1::multiplex_request::Action;
 use kindred_wire::pb::edge::v1::watches_server::{Watches, WatchesServer};
 use kindred_wire::pb::edge::v1::{MultiplexReply, MultiplexRequest};
@@ -23,7 +25,7 @@ use kindred_wire::token::{Audience, LEEWAY_S};
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::support::Cluster;
+use crate::support::{Cluster, serve};
 
 const HEARTBEAT_MS: u64 = 30_000;
 /// More than the gateway resumes at once.
@@ -50,7 +52,7 @@ async fn open_watch(gateway: &str, device: &LinkedDevice, token: &str) -> Stream
     let account = raw(device.account.as_bytes());
     let mut request = Request::new(WatchAccountRequest { account, from_set_version: 1, ..Default::default() });
     request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().unwrap());
-    SessionClient::new(channel(Arc::new(Tcp), gateway).unwrap()).watch_account(request).await.unwrap().into_inner()
+    SessionClient::new(calls(Arc::new(Tcp), gateway).unwrap()).watch_account(request).await.unwrap().into_inner()
 }
 
 /// Advances the clock, and returns the error that takes the place of the watch's next heartbeat, if one does.
@@ -147,8 +149,8 @@ impl Watches for StuckNode {
 async fn resumptions_that_hang_do_not_hold_back_the_others() {
     let (cluster, phone) = Cluster::with_account("north").await;
     let (received, requests) = mpsc::unbounded();
-    let stuck = tonic::transport::Server::builder().add_service(WatchesServer::new(StuckNode(received)));
-    tokio::spawn(stuck.serve_with_incoming(incoming(cluster.net.listen("stuck".to_owned()).await.unwrap())));
+    let stuck = Services::default().with(WatchesServer::new(StuckNode(received)));
+    serve(&*cluster.net, "stuck", Router::without_authz(&stuck, &cluster.env), Arc::default()).await;
     let balancer = Arc::new(LoadBalancer { net: cluster.net.clone(), target: watch::Sender::new("north") });
     let gateway = start_gateway(&cluster, balancer.clone()).await;
     let token = short_token(&cluster, &phone).await;

@@ -3,10 +3,14 @@
 mod shards;
 
 use std::collections::BTreeMap;
+use std::future::pending;
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
+use futures::TryFutureExt as _;
 use kindred_client::{Approve, Client, Device, Error, LinkedDevice, Qr, RetryPolicy};
 use kindred_core::env::{Clock, Entropy, Env};
 use kindred_core::id::{AccountId, ClusterId, RegionIndex, RequestId};
@@ -14,9 +18,11 @@ use kindred_core::model::{Receipt, Requester};
 use kindred_frontend::middleware::router::{Router, Services};
 use kindred_frontend::tokens::signing::{NoVault, TokenSigner};
 use kindred_frontend::{ServiceLimits, WebhookSender, frontend, services_with};
+use kindred_http::{Connection, Handler};
 use kindred_wire::caller::{Caller, Role};
+use kindred_wire::calls::RpcChannel;
 use kindred_wire::convert::raw;
-use kindred_wire::net::{Listener, Net, Stream, incoming};
+use kindred_wire::net::{Listener, Net, Stream};
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
 use kindred_wire::pb::session::v1::{EndReason, Level, TokenProblem, ValidateRequest};
 use kindred_wire::reason::Reason;
@@ -24,7 +30,8 @@ use kindred_wire::shards::{BoxFuture, FailpointHook, Shards};
 use kindred_wire::token::signing::Vault;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
-use tonic::service::Routes;
+use tokio::task::JoinHandle;
+use tower::ServiceExt as _;
 
 use self::shards::PlaintextVault;
 pub use self::shards::{FailAt, Groups, MemoryShards};
@@ -70,7 +77,7 @@ pub fn routes(shards: Arc<dyn Shards>, failpoints: Arc<FailpointLog>, env: &Env)
 
 /// The settings of a test cluster's nodes.
 pub fn default_limits() -> ServiceLimits {
-    let account_recovery_wait = Some(std::time::Duration::from_millis(RECOVERY_WAIT_MS));
+    let account_recovery_wait = Some(Duration::from_millis(RECOVERY_WAIT_MS));
     ServiceLimits { account_recovery_wait, ..ServiceLimits::default() }
 }
 
@@ -130,6 +137,32 @@ impl Net for MemoryNet {
     }
 }
 
+type CallCounts = Arc<Mutex<BTreeMap<String, usize>>>;
+
+/// Serves `router` at `address`. Aborting the task closes the listener, but not its connections.
+pub async fn serve(net: &dyn Net, address: &'static str, router: Router, calls: CallCounts) -> JoinHandle<()> {
+    let respond = move |mut request: http::Request<hyper::body::Incoming>| {
+        let method = request.uri().path().rsplit('/').next().unwrap_or_default().to_owned();
+        if address == OLD && method == "GetNonce" {
+            *request.uri_mut() = http::Uri::from_static("/kindred.session.v1.Unknown/Method");
+        }
+        if address == OPS {
+            // Stands in for the identity from a client certificate.
+            request.extensions_mut().insert(Caller { role: Role::Operator, name: "root".into() });
+        }
+        *calls.lock().entry(method).or_default() += 1;
+        router.clone().oneshot(request).map_ok(|response| response.map(axum::body::Body::new))
+    };
+    let settings = kindred_http::http2(16 * 1024, u32::MAX);
+    let mut listener = net.listen(address.to_owned()).await.unwrap();
+    tokio::spawn(async move {
+        while let Ok(stream) = listener.accept().await {
+            let connection = Connection::http2(&settings, Box::new(stream), Handler::new(respond.clone()));
+            tokio::spawn(async move { connection.serve(pin!(pending()), Duration::ZERO).await });
+        }
+    })
+}
+
 /// One frontend in each of three regions, plus [`OPS`], all sharing the same shards.
 pub struct Cluster {
     pub groups: Arc<Groups>,
@@ -137,8 +170,8 @@ pub struct Cluster {
     pub env: Env,
     fake_env: Arc<FakeEnv>,
     pub net: Arc<dyn Net>,
-    calls: Arc<Mutex<BTreeMap<String, usize>>>,
-    servers: BTreeMap<&'static str, tokio::task::JoinHandle<()>>,
+    calls: CallCounts,
+    servers: BTreeMap<&'static str, JoinHandle<()>>,
 }
 
 impl Cluster {
@@ -159,7 +192,7 @@ impl Cluster {
         groups.make_keys();
         groups.announce_nodes();
         let net: Arc<dyn Net> = Arc::new(MemoryNet::default());
-        let calls = Arc::<Mutex<BTreeMap<_, _>>>::default();
+        let calls = CallCounts::default();
         let mut servers = BTreeMap::new();
         for (region, index, is_ops) in [("north", 0, false), ("east", 1, false), ("west", 2, false), (OPS, 1, true)] {
             let shards = Arc::new(MemoryShards::at(groups.clone(), RegionIndex(index)).named(NODES[servers.len()]));
@@ -171,40 +204,10 @@ impl Cluster {
             };
             let services = routes_with(vault, shards, failpoints.clone(), &env, limits);
             let router = Router::without_authz(&services, &env);
-            let mut routes = Routes::from(Routes::default().into_axum_router().fallback_service(router));
-            if is_ops {
-                // Stands in for the identity from a client certificate.
-                let caller = Caller { role: Role::Operator, name: "root".into() };
-                let as_operator = tower::util::MapRequestLayer::new(move |mut request: http::Request<_>| {
-                    request.extensions_mut().insert(caller.clone());
-                    request
-                });
-                routes = Routes::from(routes.into_axum_router().layer(as_operator));
-            }
-            let counted = calls.clone();
-            let counting = tower::util::MapRequestLayer::new(move |request: http::Request<_>| {
-                let method = request.uri().path().rsplit('/').next().unwrap_or_default().to_owned();
-                *counted.lock().entry(method).or_default() += 1;
-                request
-            });
             if region == "north" {
-                let renaming = tower::util::MapRequestLayer::new(|mut request: http::Request<_>| {
-                    if request.uri().path().ends_with("/GetNonce") {
-                        *request.uri_mut() = http::Uri::from_static("/kindred.session.v1.Unknown/Method");
-                    }
-                    request
-                });
-                let old = Routes::from(routes.clone().into_axum_router().layer(renaming).layer(counting.clone()));
-                let connections = incoming(net.listen(OLD.to_owned()).await.unwrap());
-                tokio::spawn(tonic::transport::Server::builder().add_routes(old).serve_with_incoming(connections));
+                serve(&*net, OLD, router.clone(), calls.clone()).await;
             }
-            let routes = Routes::from(routes.into_axum_router().layer(counting));
-            let listener = net.listen(region.to_owned()).await.unwrap();
-            let server = tonic::transport::Server::builder().add_routes(routes);
-            servers.insert(
-                region,
-                tokio::spawn(async move { server.serve_with_incoming(incoming(listener)).await.unwrap() }),
-            );
+            servers.insert(region, serve(&*net, region, router, calls.clone()).await);
         }
         Self { groups, failpoints, env, fake_env, net, calls, servers }
     }
@@ -233,8 +236,8 @@ impl Cluster {
     }
 
     /// A raw channel, for hand-built requests.
-    pub fn channel(&self, region: &str) -> tonic::transport::Channel {
-        kindred_wire::net::channel(self.net.clone(), region).unwrap()
+    pub fn channel(&self, region: &str) -> RpcChannel {
+        kindred_wire::calls::calls(self.net.clone(), region).unwrap()
     }
 
     pub fn stop(&self, region: &str) {
