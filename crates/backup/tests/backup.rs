@@ -153,7 +153,7 @@ fn a_wrong_key_file_is_explained_without_quoting_it() {
 }
 
 #[test]
-fn a_name_has_one_spelling() {
+fn a_name_has_one_spelling_even_when_fuzzed() {
     let text = "2026-11-27T20-46-16.005Z_07070707070707070707070707070707_16.kindred.age";
     assert_eq!(text.parse::<Name>().unwrap(), Name { incarnation: 16, ..name(1_795_812_376_005) });
     for other in [text.replace("_16", "_016"), format!("../{text}"), format!("{text}#1"), text.replace(".005", "")] {
@@ -165,16 +165,19 @@ fn a_name_has_one_spelling() {
 }
 
 #[test]
-fn the_framing_parser_survives_any_input_in_bounded_memory() {
+fn the_framing_parser_survives_fuzzing_in_bounded_memory() {
     let identity = age::pq::Identity::generate();
     let key = BackupKey::parse(identity.to_string().expose_secret()).unwrap();
     let sample = age::decrypt(&identity, &file(&key, name(1), &[noise(40), vec![1; 300]])).unwrap();
     let mut intact = 0;
     let mut refused = 0;
+    let parse = |bytes: &[u8]| parse_unauthenticated(bytes).is_ok_and(|(_, mut parts)| parts.all(|part| part.is_ok()));
+    assert!(parse(&sample));
     fuzz::run(2, vec![sample], 3_000, |bytes| {
         // DEFLATE expands a byte to at most 1,032, in a vector that doubles.
-        let parse = || parse_unauthenticated(bytes).is_ok_and(|(_, mut parts)| parts.all(|part| part.is_ok()));
-        *if within(4_096, bytes, parse) { &mut intact } else { &mut refused } += 1;
+        let is_intact = within(4_096, bytes, || parse(bytes));
+        assert!(!is_intact || !parse(&bytes[..bytes.len() - 1]), "a truncated file is accepted");
+        *if is_intact { &mut intact } else { &mut refused } += 1;
     });
     assert!(intact > 0 && refused > 0, "{intact} {refused}");
 }

@@ -91,6 +91,7 @@ fn export_files() {
         let extent = Reader::open(path)?.read_all()?;
         // The trailer's checksum covers every byte before it.
         assert!(is_unchanged || !extent.is_complete, "a corrupt export was accepted as complete");
+        assert!(!extent.is_complete || extent.offset == valid.len() as u64, "a complete file has unread bytes");
         Ok(())
     });
 }

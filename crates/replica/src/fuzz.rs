@@ -8,9 +8,10 @@ use bytes::{Bytes, BytesMut};
 use kindred_core::cluster::membership::{self, ShardStatus};
 use kindred_core::cluster::registry::{Node, Site};
 use kindred_core::cluster::settings::Settings;
-use kindred_core::id::{ClusterId, RegionIndex};
+use kindred_core::id::{ClusterId, RegionIndex, ShardId};
 use kindred_test_support::allocation::bounded;
 use kindred_test_support::fuzz;
+use kindred_wire::routing::subscribers::{AckQuery, LogPosition};
 use openraft::EntryPayload;
 use openraft::raft::{
     AppendEntriesRequest, StreamAppendError, TransferLeaderError, TransferLeaderRequest, VoteRequest, VoteResponse,
@@ -27,6 +28,7 @@ use crate::identity::hello::Hello;
 use crate::identity::incarnation::{Incarnation, Incarnations};
 use crate::identity::{ClusterIdentity, DataFormat, StoredIdentity};
 use crate::lifecycle::bootstrap::{FormResponse, ReplicaIds};
+use crate::peer_service::payloads::reencode;
 use crate::raft::network::decode_append;
 use crate::raft::snapshot::{Chunk, ChunkResponse};
 use crate::state::AppliedMeta;
@@ -129,7 +131,9 @@ fn appends_with_leader_age() {
     assert_eq!(decode_append(payload.clone().freeze()).unwrap().1, Some(9));
     fuzz::run(10, vec![payload.to_vec()], ROUNDS, |bytes| {
         let shared = Bytes::copy_from_slice(bytes);
-        let _ = bounded(bytes, || decode_append(shared));
+        if let Some(written) = bounded(bytes, || reencode(Kind::Append, shared)) {
+            assert_eq!(reencode(Kind::Append, written.clone()), Some(written));
+        }
     });
 }
 
@@ -203,6 +207,13 @@ fn change_polls() {
     let request = |after, wanted| ChangesRequest { after, wanted };
     check_round_trip(50, &[request(None, None), request(Some(9), keys()), request(Some(0), Some(BTreeSet::new()))]);
     check_round_trip(51, &[None, keys()].map(|changed| ChangesReply { applied_index: u64::MAX, changed }));
+}
+
+#[test]
+fn acknowledgement_queries() {
+    let position = LogPosition { incarnation: 1, log_index: 9 };
+    let query = |more_than| AckQuery { shard: ShardId(100), position, more_than, timeout_ms: 5 };
+    check_round_trip(52, &[query(None), query(Some(2))]);
 }
 
 #[test]

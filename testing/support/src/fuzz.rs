@@ -1,5 +1,5 @@
 //! Mutation fuzzer for decoders. Seeds are fixed, so failures are reproducible. `FUZZ_ROUNDS` multiplies the number of
-//! iterations and `FUZZ_SEED` selects a different run (see `make fuzz`).
+//! iterations and `FUZZ_SEED` selects a different run (see `make fuzz`). `scripts/fuzz` adds coverage guidance.
 
 /// The splitmix64 generator.
 pub struct Random(u64);
@@ -115,11 +115,40 @@ fn varint(mut number: u64) -> Vec<u8> {
     out
 }
 
-/// Calls `check` on `rounds(base)` mutations of `samples`.
+// SAFETY: coverage.c defines the function with this signature, and it only reads a thread-local counter.
+#[cfg(kindred_guided)]
+#[expect(unsafe_code)]
+unsafe extern "C" {
+    safe fn kindred_reached_edges() -> u64;
+}
+
+/// A build without instrumentation sees no coverage.
+#[cfg(not(kindred_guided))]
+fn kindred_reached_edges() -> u64 {
+    0
+}
+
+/// An input that is printed if its check panics.
+struct Input(Vec<u8>);
+
+impl Drop for Input {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("the fuzzed input was b\"{}\"", self.0.escape_ascii());
+        }
+    }
+}
+
+/// Calls `check` on `rounds(base)` mutations of `samples`. A mutation that reaches new code becomes a sample.
 pub fn run(seed: u64, samples: Vec<Vec<u8>>, base: usize, mut check: impl FnMut(&[u8])) {
     let mut mutator = Mutator::new(seed, samples);
     for _ in 0..rounds(base) {
-        check(&mutator.mutated());
+        let input = Input(mutator.mutated());
+        let reached = kindred_reached_edges();
+        check(&input.0);
+        if kindred_reached_edges() > reached {
+            mutator.samples.push(input.0.clone());
+        }
     }
 }
 

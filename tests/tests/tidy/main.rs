@@ -44,7 +44,6 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ),
     ("bench", "core wire store replica node client cli"),
     ("chaos", "core wire health node client cli check recorder"),
-    ("fuzz", "core wire store replica client backup"),
     ("check", ""),
     ("model", "core"),
     ("recorder", "core wire check client"),

@@ -1,5 +1,7 @@
 //! Fuzzes a device's untrusted input: QR payloads and replies from the cluster.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use kindred_client::{Qr, View};
 use kindred_core::id::{Digest, RequestId, SessionId};
 use kindred_core::model::SetChange;
@@ -15,14 +17,25 @@ mod samples;
 
 const ROUNDS: usize = 3_000;
 
+fn qr_payload(reference: &[u8], key: &[u8]) -> String {
+    format!("kindred://link/1?r={}&k={}&g=eu", URL_SAFE_NO_PAD.encode(reference), URL_SAFE_NO_PAD.encode(key))
+}
+
 #[test]
 fn fuzzed_qr_payload_is_rejected_or_well_formed() {
-    let payload = format!("kindred://link/1?r={}&k={}&g=north", "A".repeat(46), "A".repeat(43));
-    assert!(Qr::parse(&payload).is_some());
-    fuzz::run_text(1, &[&payload, "kindred://link/1?&&==&r=&k"], ROUNDS, |text| {
+    let plain = qr_payload(&[1; 34], &[2; 32]);
+    let escaped =
+        plain.replace(':', "%3A").replace('/', "%2F").replace('?', "%3F").replace('&', "%26").replace('=', "%3D");
+    let valid =
+        [format!("[{plain}]({plain})"), plain.replace('&', "&amp;"), format!("https://r.example/?u={escaped}"), plain];
+    assert!(valid.iter().all(|text| Qr::parse(text).is_some()));
+    let samples: Vec<_> = valid.iter().map(String::as_str).chain(["kindred://link/1?&&==&r=&k"]).collect();
+    fuzz::run_text(1, &samples, ROUNDS, |text| {
         if let Some(qr) = bounded(text.as_bytes(), || Qr::parse(text)) {
             assert_eq!(qr.reference.len(), 34);
             assert!(qr.ticket().is_some());
+            let again = Qr::parse(&qr_payload(&qr.reference, qr.device_key.as_bytes())).unwrap();
+            assert_eq!((again.reference, again.device_key), (qr.reference, qr.device_key));
         }
     });
 }

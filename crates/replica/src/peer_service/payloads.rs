@@ -1,4 +1,4 @@
-//! The decoders of frame payloads, exposed for the fuzzer in `testing/fuzz`.
+//! The decoders of frame payloads, exposed for fuzzing.
 
 use bytes::Bytes;
 use kindred_core::cluster::membership::ShardStatus;

@@ -1,7 +1,8 @@
-//! Tests of a replica's log, state machine and reads.
+//! Tests of a replica's log, state machine and reads, and of the verification of backups.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod apply;
+mod fuzz_backups;
 mod read_index;
 mod retention;
 mod storage;

@@ -122,11 +122,25 @@ mod tests {
     use super::*;
 
     /// Encodes a record as RocksDB does.
-    fn record(payload: &[u8]) -> Vec<u8> {
-        let checked = [&[1], payload].concat();
+    fn fragment(kind: u8, payload: &[u8]) -> Vec<u8> {
+        let checked = [&[kind], payload].concat();
         let sum = crc32c::crc32c(&checked).rotate_right(15).wrapping_add(0xA282_EAD8);
         let length = u16::try_from(payload.len()).unwrap();
         [&sum.to_le_bytes()[..], &length.to_le_bytes(), &checked].concat()
+    }
+
+    fn record(payload: &[u8]) -> Vec<u8> {
+        fragment(1, payload)
+    }
+
+    fn batch(sequence: u64, padding: usize) -> Vec<u8> {
+        [&sequence.to_le_bytes()[..], &1_u32.to_le_bytes(), &vec![9; padding]].concat()
+    }
+
+    fn batches(log: &[u8]) -> Vec<Range<u64>> {
+        let mut batches = Vec::new();
+        scan(log, |batch| batches.push(batch)).unwrap();
+        batches
     }
 
     #[test]
@@ -136,8 +150,14 @@ mod tests {
             assert_eq!(scan(&intact[..end], drop).unwrap(), None, "torn at {end}");
         }
         let long = [record(&vec![9; BLOCK - 2 * HEADER]), vec![0; HEADER], record(b"next block")].concat();
-        fuzz::run(1, vec![intact, long], 300, |bytes| {
-            let _ = scan(bytes, drop).unwrap();
+        let short = [record(&batch(1, 3)), record(&batch(2, 40))].concat();
+        let split = [fragment(2, &batch(1, BLOCK - HEADER - 12)), fragment(4, b"rest"), record(&batch(2, 0))].concat();
+        for log in [&short, &split] {
+            assert_eq!(scan(&log[..], drop).unwrap(), None);
+        }
+        fuzz::run(1, vec![intact, long, short, split], 600, |bytes| {
+            let before_crash = batches(&bytes[..bytes.len() / 2]);
+            assert!(batches(bytes).starts_with(&before_crash), "a torn log has a batch that the whole log lacks");
         });
     }
 }

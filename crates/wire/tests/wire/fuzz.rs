@@ -1,5 +1,7 @@
 //! Fuzzes the decoders of public messages, statuses, tokens and certificates.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use kindred_core::account::bundle::Bundle;
 use kindred_core::id::{AccountId, Digest, PublicKey, RegionIndex, SessionId, TicketId};
@@ -17,7 +19,7 @@ use kindred_wire::status::{Failure, metadata, retry_after, tombstone};
 use kindred_wire::tls::{Identity, Pattern, Tls};
 use kindred_wire::token::signing::{KeySet, Signer};
 use kindred_wire::token::{
-    Audience, Claims, SubjectSpan, account, sign, subject, unverified_ids, verify, verify_with_details,
+    self, Audience, Claims, SubjectSpan, account, sign, subject, unverified_ids, verify, verify_with_details,
 };
 use prost::Message;
 use tonic::{Code, Status};
@@ -207,6 +209,23 @@ fn status_details() {
     });
 }
 
+/// Signs each mutation of the claims of `valid`, since no mutation of a token gets past the signature.
+fn fuzz_signed_claims(valid: &str, signer: &Signer, keys: &KeySet) {
+    let parts: Vec<_> = valid.split('.').collect();
+    fuzz::run(19, vec![URL_SAFE_NO_PAD.decode(parts[1]).unwrap()], ROUNDS / 10, |claims| {
+        let unsigned = format!("{}.{}", parts[0], URL_SAFE_NO_PAD.encode(claims));
+        // Signing is slow, so skip claims that do not parse.
+        let Some(parsed) = token::claims(&format!("{unsigned}.{}", parts[2])) else { return };
+        let signature = signer.sign(unsigned.as_bytes());
+        let signed = token::signed(unsigned, &signature);
+        let Ok(verified) = verify_with_details(&signed, keys) else { return };
+        assert_eq!(verified.claims, parsed);
+        if let Some(subject) = verified.subject {
+            assert_eq!(subject.read(&signed), Some(parsed.account), "a token cache would read another account");
+        }
+    });
+}
+
 #[test]
 fn tokens_and_subjects() {
     let signer = Signer::new(&[7; 32]);
@@ -233,7 +252,9 @@ fn tokens_and_subjects() {
         let verified = bounded(text.as_bytes(), || verify(text, &keys));
         assert_eq!(verified.is_ok(), text == token);
         let _ = bounded(text.as_bytes(), || unverified_ids(text));
+        let _ = (token::unverified_kid(text), token::session_part(text), token::status_list::parse_path(text));
     });
+    fuzz_signed_claims(&token, &signer, &keys);
     for bytes in (1..=64).flat_map(|len| [vec![b'a'; len], vec![b'/'; len]]) {
         let account = AccountId::new(&bytes).unwrap();
         let token = sign(&Claims { account: account.clone(), ..claims.clone() }, &keys.issuer, &signer);

@@ -1,38 +1,31 @@
-//! Backups. Encryption, tags, compression and checksums would stop every mutation, so the input is tried at each layer
-//! below them: as a file name, as the decrypted frames, and as the messages that a restore verifies.
+//! Fuzzes the messages that a restore verifies. Checksums are repaired, or no mutation would reach a record.
 
 use std::convert::Infallible;
-use std::io::Write as _;
 
-use flate2::Compression;
-use flate2::write::DeflateEncoder;
-use kindred_backup::Name;
-use kindred_backup::framing::parse_unauthenticated;
 use kindred_core::cluster::settings::Settings;
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::id::{ClusterId, ShardId};
 use kindred_core::state_machine::state::{Key, Record};
 use kindred_replica::restore::verify_backup;
 use kindred_store::{codec, keys};
+use kindred_test_support::fuzz;
 use kindred_wire::pb::admin::v1::take_backup_reply::Part;
 use kindred_wire::pb::admin::v1::{self as pb, TakeBackupReply};
 use prost::Message as _;
 
+#[path = "../../../store/tests/store/samples.rs"]
+#[allow(dead_code)]
+mod samples;
+
 const SHARD: ShardId = ShardId(100);
 
-pub fn seeds() -> Vec<Vec<u8>> {
-    let name = Name { time_ms: 1_700_000_000_000, cluster: ClusterId([7; 16]), incarnation: 1 }.to_string();
-    let mut message = DeflateEncoder::new(Vec::new(), Compression::fast());
-    message.write_all(b"message message message").unwrap();
-    let frames = [frame(1, name.as_bytes()), frame(2, &message.finish().unwrap()), frame(3, &[])].concat();
-    let plaintext = [b"kindred-backup\n\0\0\0\x01".as_slice(), &frames].concat();
+#[test]
+fn an_accepted_backup_needs_each_of_its_messages() {
     // The sample shard map belongs to another cluster.
-    let records = super::samples::records().into_iter().filter(|(_, record)| !matches!(record, Record::Map(_)));
-    [name.into_bytes(), plaintext].into_iter().chain(records.map(|(key, record)| messages(&key, &record))).collect()
-}
-
-fn frame(kind: u8, payload: &[u8]) -> Vec<u8> {
-    [&[kind], &u32::try_from(payload.len()).unwrap().to_be_bytes()[..], payload, &[0; 32]].concat()
+    let records = samples::records().into_iter().filter(|(_, record)| !matches!(record, Record::Map(_)));
+    let backups: Vec<_> = records.map(|(key, record)| messages(&key, &record)).collect();
+    assert!(backups.iter().all(|backup| check_messages(backup)));
+    fuzz::run(1, backups, 300, |bytes| _ = check_messages(bytes));
 }
 
 /// The length-delimited messages of a backup with one record.
@@ -53,22 +46,7 @@ fn messages(key: &Key, record: &Record) -> Vec<u8> {
     parts.into_iter().flat_map(|part| TakeBackupReply { part: Some(part) }.encode_length_delimited_to_vec()).collect()
 }
 
-pub fn check(input: &[u8]) -> bool {
-    check_name(input) | check_frames(input) | check_messages(input)
-}
-
-fn check_name(input: &[u8]) -> bool {
-    let text = String::from_utf8_lossy(input);
-    text.parse::<Name>().inspect(|name| assert_eq!(name.to_string(), text)).is_ok()
-}
-
-fn check_frames(input: &[u8]) -> bool {
-    let is_intact = |bytes| parse_unauthenticated(bytes).is_ok_and(|(_, mut all)| all.all(|message| message.is_ok()));
-    let is_accepted = is_intact(input);
-    assert!(!is_accepted || !is_intact(&input[..input.len() - 1]), "a truncated file is accepted");
-    is_accepted
-}
-
+/// Returns whether the backup is accepted.
 fn check_messages(mut input: &[u8]) -> bool {
     let mut messages = Vec::new();
     while !input.is_empty() {

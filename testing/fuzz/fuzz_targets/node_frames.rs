@@ -1,3 +1,0 @@
-#![no_main]
-
-kindred_fuzz::libfuzzer_target!(node_frames);
