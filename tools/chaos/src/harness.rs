@@ -8,14 +8,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use kindred_check::Recorder;
+use kindred_check::{Note, Recorder};
 use kindred_cli::cluster::{Cluster, Layout, Options, Topology};
 use kindred_cli::failpoints::FailpointClients;
-use kindred_cli::output::{Exit, Output, exit};
+use kindred_cli::output::{Exit, Output, exit, json};
 use kindred_cli::process::{interrupted, server_binary};
 use kindred_client::Client;
 use kindred_core::cluster::shard_map::ShardMap;
+use kindred_core::id::{AccountId, RegionIndex, ShardId};
 use kindred_recorder::driver::{Connections, Driver, NodeSelector, Timing};
+use serde::Serialize;
 use tokio::time::{Instant, timeout};
 
 #[derive(Debug, clap::Args)]
@@ -38,7 +40,7 @@ pub(crate) struct RunArgs {
     pub(crate) output: Output,
 }
 
-/// One run and its files. A temporary directory is deleted on drop, unless [`Self::fail`] keeps it.
+/// One run and its files. A temporary directory is deleted on drop, unless [`Self::conclude`] keeps it.
 pub(crate) struct Run<'a> {
     args: &'a RunArgs,
     root: PathBuf,
@@ -128,12 +130,22 @@ impl<'a> Run<'a> {
         (self.args.history.is_some() || self.args.data.is_some() || has_error).then_some(&self.history)
     }
 
-    /// Keeps the files, and returns an error that says where they are.
-    pub(crate) fn fail(self, reason: &str) -> anyhow::Error {
+    /// Prints the result. After a `failure` it keeps the files, and returns an error that says where they are.
+    pub(crate) fn conclude<T: Serialize>(
+        self,
+        outcome: &T,
+        table: fn(&T) -> String,
+        failure: Option<String>,
+    ) -> anyhow::Result<()> {
+        match self.args.output {
+            Output::Json => json(outcome)?,
+            Output::Table => print!("{}", table(outcome)),
+        }
+        let Some(reason) = failure else { return Ok(()) };
         let root = self.temporary.map_or(self.root, tempfile::TempDir::keep);
         let history = self.history.display();
         let root = root.display();
-        Exit::error(exit::FAILED, format!("{reason}\n  history: {history}\n  node logs: {root}/*/node.log"))
+        Err(Exit::error(exit::FAILED, format!("{reason}\n  history: {history}\n  node logs: {root}/*/node.log")))
     }
 }
 
@@ -209,6 +221,45 @@ impl Harness {
 
     pub(crate) fn set_up(&self, node: usize, is_up: bool) {
         self.states.0[node].1.store(is_up, Ordering::Relaxed);
+    }
+
+    pub(crate) fn account_shard(&self, home: usize, account: &AccountId) -> Option<ShardId> {
+        self.map.account(RegionIndex(u16::try_from(home).ok()?), account)
+    }
+
+    /// Records that `actor` is about to kill a node, and makes the clients avoid it.
+    pub(crate) fn note_kill(
+        &self,
+        actor: &str,
+        node: usize,
+        point: &str,
+        shard: Option<ShardId>,
+        log_index: Option<u64>,
+    ) {
+        let shard = shard.map(|shard| shard.0);
+        self.recorder
+            .note(actor, Note::Kill { node: self.states.name(node), shard, point: point.to_owned(), log_index });
+        self.set_up(node, false);
+    }
+
+    /// Starts a killed node and records that. The node counts as down until [`Self::set_up`].
+    pub(crate) fn respawn(&self, actor: &str, cluster: &mut Cluster, node: usize) -> anyhow::Result<()> {
+        cluster.nodes[node].spawn()?;
+        self.recorder.note(actor, Note::Restart { node: self.states.name(node) });
+        Ok(())
+    }
+
+    /// Waits until every node is ready, and lets the clients use them all.
+    pub(crate) async fn await_all_up(&self, cluster: &mut Cluster, limit: Duration) -> anyhow::Result<()> {
+        cluster.wait_ready(limit).await?;
+        (0..self.node_count()).for_each(|node| self.set_up(node, true));
+        Ok(())
+    }
+
+    /// Kills the nodes and completes the history. No graceful shutdown is needed: everything acknowledged is on disk.
+    pub(crate) fn shut_down(&self, cluster: &mut Cluster) -> anyhow::Result<()> {
+        cluster.kill_all();
+        Ok(self.recorder.finish()?)
     }
 
     /// Asks the clients to finish their current operation and stop.

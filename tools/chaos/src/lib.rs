@@ -4,4 +4,5 @@
 
 pub mod chaos;
 pub mod demo;
+mod failpoint;
 mod harness;

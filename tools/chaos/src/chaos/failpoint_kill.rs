@@ -10,8 +10,9 @@ use kindred_recorder::driver::{LinkOptions, Route, TestAccount};
 use rand::RngExt as _;
 
 use super::injector::{HEAL_TIMEOUT, Injection, Injector};
-use super::plan::{Failpoint, Fault};
+use super::plan::Fault;
 use super::world::link_via;
+use crate::failpoint::Failpoint;
 
 const COMPANIONS_PER_ACCOUNT: u64 = 12;
 const ARM_TIMEOUT: Duration = Duration::from_secs(5);

@@ -172,16 +172,8 @@ impl<'w, 'c> Injector<'w, 'c> {
     }
 
     pub(super) fn kill(&mut self, node: usize, fault: Fault, shard: Option<ShardId>, log_index: Option<u64>) {
-        self.note_kill(node, fault, shard, log_index);
+        self.world.note_kill("chaos", node, fault.name(), shard, log_index);
         self.cluster.nodes[node].kill();
-    }
-
-    fn note_kill(&self, node: usize, fault: Fault, shard: Option<ShardId>, log_index: Option<u64>) {
-        let name = self.cluster.nodes[node].name.clone();
-        let shard = shard.map(|shard| shard.0);
-        let point = fault.name().to_owned();
-        self.world.recorder.note("chaos", Note::Kill { node: name, shard, point, log_index });
-        self.world.set_up(node, false);
     }
 
     /// Restarts a node after a random delay. [`Self::heal`] waits until it is ready.
@@ -192,16 +184,14 @@ impl<'w, 'c> Injector<'w, 'c> {
     }
 
     pub(super) fn start(&mut self, node: usize) -> anyhow::Result<()> {
-        self.cluster.nodes[node].spawn()?;
-        self.world.recorder.note("chaos", Note::Restart { node: self.cluster.nodes[node].name.clone() });
-        Ok(())
+        self.world.respawn("chaos", self.cluster, node)
     }
 
     /// Simulates a power loss: kills all nodes, then restarts them in turn from a random one.
     pub(super) async fn kill_all(&mut self) -> anyhow::Result<Injection> {
         let count = self.world.node_count();
         for node in 0..count {
-            self.note_kill(node, Fault::PowerLoss, None, None);
+            self.world.note_kill("chaos", node, Fault::PowerLoss.name(), None, None);
         }
         self.cluster.kill_all();
         let first = self.rng.random_range(0..count);
@@ -230,11 +220,7 @@ impl<'w, 'c> Injector<'w, 'c> {
     }
 
     pub(super) async fn heal(&mut self) -> anyhow::Result<()> {
-        self.cluster.wait_ready(HEAL_TIMEOUT).await?;
-        for node in 0..self.world.node_count() {
-            self.world.set_up(node, true);
-        }
-        Ok(())
+        self.world.await_all_up(self.cluster, HEAL_TIMEOUT).await
     }
 
     async fn sleep_random(&mut self, between_ms: std::ops::Range<u64>) {

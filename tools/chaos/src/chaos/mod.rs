@@ -31,7 +31,6 @@ use kindred_check::Note;
 use kindred_check::checkers::session_set::staleness::AGES_ARE_BOUNDS;
 use kindred_cli::cluster::Topology;
 use kindred_cli::failpoints::FailpointClients;
-use kindred_cli::output::{self, Output};
 use kindred_recorder::driver::Timing;
 
 use self::injector::Injector;
@@ -131,11 +130,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
     stats.report.close(&run, error.is_some());
     let record = RunRecord { seed: args.seed, kills_wanted: args.kills, stats: &stats, error };
     let outcome = Outcome::new(record, &kindred_check::read_file(&run.history)?);
-    match args.run.output {
-        Output::Json => output::json(&outcome)?,
-        Output::Table => print!("{}", outcome.table()),
-    }
-    outcome.failure().map_or(Ok(()), |reason| Err(run.fail(&reason)))
+    run.conclude(&outcome, Outcome::table, outcome.failure())
 }
 
 async fn run_faults(args: &Args, run: &Run<'_>, progress: &Progress, stats: &mut RunStats) -> anyhow::Result<()> {
@@ -170,9 +165,7 @@ async fn run_faults(args: &Args, run: &Run<'_>, progress: &Progress, stats: &mut
     stats.terms = terms(&injector.failpoints).await.saturating_sub(terms_before);
     (stats.gaps, stats.accounts) = (world.gaps.take(), world.accounts.borrow().len() as u64);
     stats.report.panics = panics(&cluster);
-    // No graceful shutdown is needed: everything acknowledged is on disk.
-    cluster.kill_all();
-    world.recorder.finish()?;
+    world.shut_down(&mut cluster)?;
     verified
 }
 

@@ -54,6 +54,14 @@ impl Report {
     }
 }
 
+/// Describes the first finding that is not zero, or else the coverage requirements that were not met.
+pub(super) fn first_failure(findings: &[(&str, u64)], vacuous: &[String]) -> Option<String> {
+    match findings.iter().find(|(_, count)| *count > 0) {
+        Some((name, count)) => Some(format!("{name}: {count}")),
+        None => (!vacuous.is_empty()).then(|| format!("insufficient coverage: {}", vacuous.join(", "))),
+    }
+}
+
 /// Measures the longest stall of this process, as caused by a busy machine or a slow disk under the history file.
 pub(super) async fn longest_stall_ms(world: &World) -> u64 {
     let interval = Duration::from_millis(50);

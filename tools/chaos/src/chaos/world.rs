@@ -6,7 +6,7 @@ use std::ops::Deref;
 use anyhow::Context as _;
 use kindred_client::gateway::{Gateway, Options};
 use kindred_client::{LinkedDevice, request_id};
-use kindred_core::id::{AccountId, RegionIndex, SessionId, ShardId};
+use kindred_core::id::{AccountId, SessionId, ShardId};
 use kindred_recorder::driver::{Actor, KnownSession, LinkOptions, Route, TestAccount};
 use kindred_recorder::{RecordingGateway, Token};
 
@@ -71,10 +71,6 @@ impl World {
     pub(super) fn recent_token(&self, back: usize) -> Option<(KnownSession, Token)> {
         let tokens = self.tokens.borrow();
         tokens.get(tokens.len().saturating_sub(back + 1)).cloned()
-    }
-
-    pub(super) fn account_shard(&self, home: usize, account: &AccountId) -> Option<ShardId> {
-        self.map.account(RegionIndex(u16::try_from(home).ok()?), account)
     }
 
     /// The writes in flight: each one's node and the shards that decide it, the account's shard first.

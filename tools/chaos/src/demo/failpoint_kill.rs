@@ -4,7 +4,6 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use kindred_check::Note;
 use kindred_cli::failpoints::ArmedFailpoint;
 use kindred_core::id::ShardId;
 use kindred_core::model::Receipt;
@@ -14,6 +13,7 @@ use super::devices::Phone;
 use super::narrator::{Kill, format_ms};
 use super::placement::KillPlan;
 use super::steps::Demo;
+use crate::failpoint::Failpoint;
 use crate::harness::millis;
 
 /// The timeout for arming a failpoint, agreeing on a leader or converging.
@@ -23,7 +23,7 @@ const REACH_TIMEOUT: Duration = Duration::from_secs(20);
 const FAILOVER_TIME_MIN: Duration = Duration::from_millis(700);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Failpoint {
+pub(super) enum KillStep {
     /// The ticket is approved, but the session does not exist yet.
     Approved,
     /// The link is committed, but the ticket is not settled.
@@ -32,13 +32,13 @@ pub(super) enum Failpoint {
     Settled,
 }
 
-impl Failpoint {
-    /// The name in the failpoint service and in the history.
+impl KillStep {
+    /// A step has the name of its failpoint.
     pub(super) fn name(self) -> &'static str {
         match self {
-            Self::Approved => "ticket.approved",
-            Self::Linked => "link.committed",
-            Self::Settled => "ticket.settled",
+            Self::Approved => Failpoint::Approved.name(),
+            Self::Linked => Failpoint::Committed.name(),
+            Self::Settled => Failpoint::Settled.name(),
         }
     }
 
@@ -86,7 +86,7 @@ struct ArmedFailpoints {
 
 impl Demo<'_> {
     /// Creates an account with one companion, then links a second one and kills a node at `point`.
-    pub(super) async fn kill_at(&mut self, point: Failpoint, account: &str) -> anyhow::Result<()> {
+    pub(super) async fn kill_at(&mut self, point: KillStep, account: &str) -> anyhow::Result<()> {
         let harness = self.harness;
         self.narrator.begin(point.name(), point.title(), point.explanation());
         let regions = self.choose_regions(point).await?;
@@ -123,12 +123,12 @@ impl Demo<'_> {
         Ok(())
     }
 
-    async fn arm(&self, point: Failpoint, plan: &KillPlan, phone: &Phone) -> anyhow::Result<ArmedFailpoints> {
+    async fn arm(&self, point: KillStep, plan: &KillPlan, phone: &Phone) -> anyhow::Result<ArmedFailpoints> {
         let account = &phone.member.account;
         let at_victim = self.failpoints.arm(plan.victim, point.name(), account, CONTROL_TIMEOUT).await?;
         let before = match plan.freeze {
             Some(_) => {
-                Some(self.failpoints.arm(plan.victim, Failpoint::Approved.name(), account, CONTROL_TIMEOUT).await?)
+                Some(self.failpoints.arm(plan.victim, KillStep::Approved.name(), account, CONTROL_TIMEOUT).await?)
             }
             None => None,
         };
@@ -137,7 +137,7 @@ impl Demo<'_> {
             others.push(self.failpoints.arm(node, point.name(), account, CONTROL_TIMEOUT).await?);
         }
         if let Some(node) = plan.phone_paused_at {
-            others.push(self.failpoints.arm(node, Failpoint::Linked.name(), account, CONTROL_TIMEOUT).await?);
+            others.push(self.failpoints.arm(node, KillStep::Linked.name(), account, CONTROL_TIMEOUT).await?);
         }
         Ok(ArmedFailpoints { at_victim, before, _others: others })
     }
@@ -145,7 +145,7 @@ impl Demo<'_> {
     /// Waits for the victim to reach the failpoint, verifies the state, kills the leader and releases the failpoints.
     async fn kill_when_reached(
         &mut self,
-        point: Failpoint,
+        point: KillStep,
         plan: &KillPlan,
         mut armed: ArmedFailpoints,
         phone: &Phone,
@@ -153,7 +153,7 @@ impl Demo<'_> {
     ) -> anyhow::Result<KilledNode> {
         let mut frozen = None;
         if let (Some(mut before), Some(node)) = (armed.before.take(), plan.freeze) {
-            self.await_reached(&mut before, Failpoint::Approved, phone).await?;
+            self.await_reached(&mut before, KillStep::Approved, phone).await?;
             self.cluster.nodes[node].freeze();
             frozen = Some((node, Instant::now()));
         }
@@ -186,7 +186,7 @@ impl Demo<'_> {
     async fn await_reached(
         &self,
         failpoint: &mut ArmedFailpoint,
-        point: Failpoint,
+        point: KillStep,
         phone: &Phone,
     ) -> anyhow::Result<u64> {
         match tokio::time::timeout(REACH_TIMEOUT, failpoint.reached()).await {
@@ -202,9 +202,9 @@ impl Demo<'_> {
     }
 
     /// Confirms with a linearizable read that the new session exists, or does not yet, as `point` implies.
-    async fn check_session_count(&self, point: Failpoint, node: usize, phone: &Phone) -> anyhow::Result<()> {
+    async fn check_session_count(&self, point: KillStep, node: usize, phone: &Phone) -> anyhow::Result<()> {
         let listed = self.harness.list(&phone.member.account, "witness", node).await?.sessions.len();
-        let expected = if point == Failpoint::Approved { 2 } else { 3 };
+        let expected = if point == KillStep::Approved { 2 } else { 3 };
         ensure!(
             listed == expected,
             "at {}, {} has {listed} sessions instead of {expected}: the link is paused at the wrong step",
@@ -214,13 +214,10 @@ impl Demo<'_> {
         Ok(())
     }
 
-    fn kill(&mut self, node: usize, point: Failpoint, shard: ShardId, log_index: u64) -> Instant {
+    fn kill(&mut self, node: usize, point: KillStep, shard: ShardId, log_index: u64) -> Instant {
         let name = self.cluster.nodes[node].name.clone();
         let pid = self.cluster.nodes[node].pid().unwrap_or_default();
-        let point = point.name().to_owned();
-        let note = Note::Kill { node: name.clone(), shard: Some(shard.0), point, log_index: Some(log_index) };
-        self.harness.recorder.note("demo", note);
-        self.harness.set_up(node, false);
+        self.harness.note_kill("demo", node, point.name(), Some(shard), Some(log_index));
         let at = Instant::now();
         self.cluster.nodes[node].kill();
         self.narrator.say(&format!(
@@ -229,7 +226,7 @@ impl Demo<'_> {
         at
     }
 
-    fn report_kill(&mut self, point: Failpoint, shard: ShardId, killed: &KilledNode, received: [Instant; 2]) {
+    fn report_kill(&mut self, point: KillStep, shard: ShardId, killed: &KilledNode, received: [Instant; 2]) {
         let [phone_ms, companion_ms] = received.map(|at| millis(at.saturating_duration_since(killed.at)));
         self.narrator.say(&format!(
             "one new session, none lost; result received {} (phone) and {} (browser) after the kill",

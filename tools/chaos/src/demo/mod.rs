@@ -16,16 +16,19 @@ mod steps;
 mod story;
 mod validators;
 
+use std::path::Path;
 use std::time::Duration;
 
-use kindred_cli::cluster::Topology;
-use kindred_cli::output::{self, Output};
+use kindred_cli::cluster::{Cluster, Topology};
+use kindred_cli::failpoints::FailpointClients;
+use kindred_cli::output::Output;
+use kindred_recorder::driver::Timing;
 
 use self::harness::{DemoHarness, TIMING};
 use self::narrator::Narrator;
 use self::outcome::{Outcome, RunRecord};
 use self::steps::{Demo, STEPS};
-use crate::harness::{Run, RunArgs, supervise};
+use crate::harness::{Harness, Run, RunArgs, supervise};
 
 /// Link devices on a local cluster while nodes are killed, and verify that no other session ends.
 #[derive(Debug, clap::Parser)]
@@ -59,16 +62,10 @@ async fn run(args: Args) -> anyhow::Result<()> {
     let error = supervise(Duration::MAX, run_steps(&run, &mut narrator)).await;
     let steps = narrator.close();
     let error = error?;
-    let history = run.kept_history(error.is_some());
-    let record = RunRecord { steps, history, error };
+    let history = run.kept_history(error.is_some()).map(Path::to_owned);
+    let record = RunRecord { steps, history: history.as_deref(), error };
     let outcome = Outcome::new(record, &kindred_check::read_file(&run.history)?);
-    match args.run.output {
-        Output::Json => output::json(&outcome)?,
-        Output::Table => print!("{}", outcome.table()),
-    }
-    if let Some(reason) = outcome.failure() {
-        return Err(run.fail(&reason));
-    }
+    run.conclude(&outcome, Outcome::table, outcome.failure())?;
     if args.run.output == Output::Table {
         if let Some(history) = history {
             println!("  history                      {}", history.display());
@@ -79,20 +76,11 @@ async fn run(args: Args) -> anyhow::Result<()> {
 }
 
 async fn run_steps(run: &Run<'_>, narrator: &mut Narrator) -> anyhow::Result<()> {
-    narrator.begin(
-        "start",
-        "start a cluster of three nodes, one process per region",
-        &[
-            "Each region has one shard (a Raft group) for its accounts; a directory shard maps accounts to regions.",
-            "Every node replicates every shard. A write is acknowledged once a majority has it on disk.",
-        ],
-    );
-    narrator.wait("the nodes to elect leaders");
-    let (mut cluster, failpoints, harness) = run.start(Topology::Loopback, None, TIMING).await?;
-    for node in &cluster.nodes {
-        narrator.say(&format!("{:12} {:16} pid {}", node.name, node.gateway, node.pid().unwrap_or_default()));
-    }
-    narrator.end(&run.recorder);
+    let explanation = &[
+        "Each region has one shard (a Raft group) for its accounts; a directory shard maps accounts to regions.",
+        "Every node replicates every shard. A write is acknowledged once a majority has it on disk.",
+    ];
+    let (mut cluster, failpoints, harness) = start_cluster(run, narrator, explanation, TIMING).await?;
     let demo_harness = DemoHarness::new(harness);
     let mut demo = Demo { harness: &demo_harness, cluster: &mut cluster, failpoints, narrator };
     let script = async {
@@ -101,8 +89,23 @@ async fn run_steps(run: &Run<'_>, narrator: &mut Narrator) -> anyhow::Result<()>
         result
     };
     let (result, ()) = tokio::join!(script, validators::run(&demo_harness));
-    // No graceful shutdown is needed: everything acknowledged is on disk.
-    cluster.kill_all();
-    demo_harness.recorder.finish()?;
+    demo_harness.shut_down(&mut cluster)?;
     result
+}
+
+/// The first step of each demo.
+async fn start_cluster(
+    run: &Run<'_>,
+    narrator: &mut Narrator,
+    explanation: &[&str],
+    timing: Timing,
+) -> anyhow::Result<(Cluster, FailpointClients, Harness)> {
+    narrator.begin("start", "start a cluster of three nodes, one process per region", explanation);
+    narrator.wait("the nodes to elect leaders");
+    let (cluster, failpoints, harness) = run.start(Topology::Loopback, None, timing).await?;
+    for node in &cluster.nodes {
+        narrator.say(&format!("{:12} {:16} pid {}", node.name, node.gateway, node.pid().unwrap_or_default()));
+    }
+    narrator.end(&run.recorder);
+    Ok((cluster, failpoints, harness))
 }

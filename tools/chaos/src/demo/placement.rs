@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use kindred_core::id::{RegionIndex, ShardId};
+use kindred_core::id::ShardId;
 use tokio::time::Instant;
 
 use super::devices::Phone;
-use super::failpoint_kill::{CONTROL_TIMEOUT, Failpoint};
+use super::failpoint_kill::{CONTROL_TIMEOUT, KillStep};
 use super::steps::Demo;
 
 /// How long leadership has to move to the home regions once their nodes are up.
@@ -34,15 +34,15 @@ pub(super) struct KillPlan {
 impl Demo<'_> {
     /// Chooses two regions whose shards have different leaders, so that only one side of the saga is killed. Each
     /// failpoint gets a different victim.
-    pub(super) async fn choose_regions(&self, point: Failpoint) -> anyhow::Result<Placement> {
+    pub(super) async fn choose_regions(&self, point: KillStep) -> anyhow::Result<Placement> {
         self.narrator.wait("each shard to be led from its home region");
         let deadline = Instant::now() + HOME_LEADER_TIMEOUT;
         let count = self.harness.map.regions.len();
         let first = point as usize % count;
         let second = (point as usize + 1) % count;
         let regions = match point {
-            Failpoint::Linked => Placement { home: first, opened_in: second },
-            Failpoint::Approved | Failpoint::Settled => Placement { home: second, opened_in: first },
+            KillStep::Linked => Placement { home: first, opened_in: second },
+            KillStep::Approved | KillStep::Settled => Placement { home: second, opened_in: first },
         };
         loop {
             let leaders = self.leaders().await?;
@@ -74,21 +74,20 @@ impl Demo<'_> {
 
     pub(super) async fn plan_kill(
         &self,
-        point: Failpoint,
+        point: KillStep,
         regions: &Placement,
         ticket_shard: ShardId,
         phone: &Phone,
     ) -> anyhow::Result<KillPlan> {
-        let home = RegionIndex(u16::try_from(regions.home)?);
-        let account_shard = self.harness.map.account(home, &phone.member.account);
+        let account_shard = self.harness.account_shard(regions.home, &phone.member.account);
         let account_shard = account_shard.context("the account belongs to no shard")?;
         let ticket_leader = self.failpoints.leader(ticket_shard, CONTROL_TIMEOUT).await?;
         let account_leader = self.failpoints.leader(account_shard, CONTROL_TIMEOUT).await?;
         let (shard, victim) = match point {
-            Failpoint::Linked => (account_shard, account_leader),
-            Failpoint::Approved | Failpoint::Settled => (ticket_shard, ticket_leader),
+            KillStep::Linked => (account_shard, account_leader),
+            KillStep::Approved | KillStep::Settled => (ticket_shard, ticket_leader),
         };
-        let phone_paused_at = (point == Failpoint::Settled).then_some(victim);
+        let phone_paused_at = (point == KillStep::Settled).then_some(victim);
         let freeze = (victim != ticket_leader).then_some(ticket_leader);
         Ok(KillPlan { shard, victim, phone_paused_at, freeze })
     }

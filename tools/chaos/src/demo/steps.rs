@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use kindred_check::{Level, Note};
+use kindred_check::Level;
 use kindred_cli::cluster::Cluster;
 use kindred_cli::failpoints::FailpointClients;
-use kindred_core::id::hex;
+use kindred_core::id::{ShardId, hex};
 use kindred_core::model::Receipt;
 use kindred_node::failpoints::pb::ShardStatus;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
@@ -14,7 +14,7 @@ use kindred_wire::pb::session::v1::why_signed_out_reply::Answer as WhyAnswer;
 use tokio::time::Instant;
 
 use super::devices::Phone;
-use super::failpoint_kill::Failpoint;
+use super::failpoint_kill::KillStep;
 use super::harness::{DemoHarness, DemoSession, REQUEST_DEADLINE};
 use super::narrator::{Kill, Narrator, format_ms};
 use crate::harness::millis;
@@ -35,9 +35,9 @@ pub(super) struct Demo<'a> {
 impl Demo<'_> {
     pub(super) async fn run(&mut self) -> anyhow::Result<()> {
         let alice = self.link_three_at_once().await?;
-        self.kill_at(Failpoint::Approved, "bob").await?;
-        self.kill_at(Failpoint::Linked, "carol").await?;
-        self.kill_at(Failpoint::Settled, "dave").await?;
+        self.kill_at(KillStep::Approved, "bob").await?;
+        self.kill_at(KillStep::Linked, "carol").await?;
+        self.kill_at(KillStep::Settled, "dave").await?;
         self.unlink_one(&alice).await?;
         self.power_loss().await
     }
@@ -109,25 +109,21 @@ impl Demo<'_> {
         );
         let status = self.failpoints.status().await;
         for (index, node) in self.cluster.nodes.iter().enumerate() {
-            harness.set_up(index, false);
             let node = node.name.clone();
             let point = "power_loss".to_owned();
             let (shard, log_index) =
                 status.get(index).and_then(|shards| busiest_shard(shards.as_deref()?, &node)).unzip();
-            harness.recorder.note("demo", Note::Kill { node: node.clone(), shard, point: point.clone(), log_index });
+            harness.note_kill("demo", index, &point, shard.map(ShardId), log_index);
             let kill = Kill { node, shard, point, log_index, phone_told_ms: None, companion_told_ms: None };
             self.narrator.record_kill(kill);
         }
         self.cluster.kill_all();
         let killed_at = Instant::now();
         for index in 0..self.cluster.nodes.len() {
-            self.start(index)?;
+            harness.respawn("demo", self.cluster, index)?;
         }
         self.narrator.wait("the nodes to restart");
-        self.cluster.wait_ready(READY_TIMEOUT).await?;
-        for index in 0..self.cluster.nodes.len() {
-            harness.set_up(index, true);
-        }
+        harness.await_all_up(self.cluster, READY_TIMEOUT).await?;
         self.narrator.say(&format!("all three nodes are ready again after {}", format_ms(millis(killed_at.elapsed()))));
         for account in ["alice", "bob", "carol", "dave"] {
             self.validate_all(account, None).await?;
@@ -145,16 +141,10 @@ impl Demo<'_> {
 
     pub(super) async fn restart(&mut self, node: usize) -> anyhow::Result<()> {
         self.narrator.wait(&format!("{} to restart", self.cluster.nodes[node].name));
-        self.start(node)?;
+        self.harness.respawn("demo", self.cluster, node)?;
         self.cluster.wait_ready(READY_TIMEOUT).await?;
         self.harness.set_up(node, true);
         self.narrator.say(&format!("{} has restarted", self.cluster.nodes[node].name));
-        Ok(())
-    }
-
-    fn start(&mut self, node: usize) -> anyhow::Result<()> {
-        self.cluster.nodes[node].spawn()?;
-        self.harness.recorder.note("demo", Note::Restart { node: self.cluster.nodes[node].name.clone() });
         Ok(())
     }
 

@@ -16,7 +16,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use kindred_cli::cluster::{Cluster, Topology};
 use kindred_cli::launcher::free_ports;
-use kindred_cli::output::{Output, fields, json};
+use kindred_cli::output::fields;
 use kindred_client::Client;
 use kindred_core::id::{SessionId, hex};
 use kindred_recorder::driver::{Route, Timing};
@@ -89,11 +89,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     let error = supervise(limit, run_faults(args, &run, &mut outcome)).await?;
     let failure = error.or_else(|| outcome.failure());
     (outcome.ok, outcome.duration_ms) = (failure.is_none(), millis(run.started.elapsed()));
-    match args.run.output {
-        Output::Json => json(&outcome)?,
-        Output::Table => print!("{}", outcome.table()),
-    }
-    failure.map_or(Ok(()), |reason| Err(run.fail(&reason)))
+    run.conclude(&outcome, Outcome::table, failure)
 }
 
 async fn run_faults(args: &Args, run: &Run<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
@@ -154,8 +150,7 @@ async fn run_faults(args: &Args, run: &Run<'_>, outcome: &mut Outcome) -> anyhow
     outcome.links = acknowledged.links.get();
     outcome.unlinks = acknowledged.changes.borrow().iter().filter(|change| change.kind == ENDED).count();
     outcome.panics = panics(&cluster);
-    cluster.kill_all();
-    world.recorder.finish()?;
+    world.shut_down(&mut cluster)?;
     result
 }
 

@@ -17,7 +17,7 @@ mod workload;
 use std::time::Duration;
 
 use kindred_cli::cluster::Topology;
-use kindred_cli::output::{self, Exit, Output, exit};
+use kindred_cli::output::{Exit, exit};
 use kindred_recorder::driver::Timing;
 
 use self::netns::Namespaces;
@@ -62,11 +62,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     drop(namespaces);
     record.report.close(&run, record.error.is_some());
     let outcome = Outcome::new(record, &kindred_check::read_file(&run.history)?);
-    match args.run.output {
-        Output::Json => output::json(&outcome)?,
-        Output::Table => print!("{}", outcome.table()),
-    }
-    outcome.failure().map_or(Ok(()), |reason| Err(run.fail(&reason)))
+    run.conclude(&outcome, Outcome::table, outcome.failure())
 }
 
 async fn run_scenario(
@@ -102,9 +98,7 @@ async fn run_scenario(
         Err(error) => Err(error),
     };
     record.report.panics = panics(&cluster);
-    // No graceful shutdown is needed: everything acknowledged is on disk.
-    cluster.kill_all();
-    world.recorder.finish()?;
+    world.shut_down(&mut cluster)?;
     verified
 }
 

@@ -151,8 +151,7 @@ impl OutageInjector<'_> {
         self.wan.cut(|_, _| false);
         let node = self.cluster.nodes[region].name.clone();
         if how == OutageKind::Killed {
-            self.cluster.nodes[region].spawn()?;
-            self.world.recorder.note("chaos", Note::Restart { node });
+            self.world.respawn("chaos", self.cluster, region)?;
         } else {
             self.world.recorder.note("chaos", Note::Healed { fault: PARTITION.into(), node: Some(node), peer: None });
         }

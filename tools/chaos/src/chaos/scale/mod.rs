@@ -17,7 +17,7 @@ use kindred_cli::cluster::convergence::BalanceWatch;
 use kindred_cli::cluster::{Cluster, Layout, Topology};
 use kindred_cli::connect::RpcContext as _;
 use kindred_cli::failpoints::FailpointClients;
-use kindred_cli::output::{self, Output, duration};
+use kindred_cli::output::duration;
 use kindred_recorder::driver::Timing;
 use kindred_wire::pb::admin::v1::NodeState;
 use tokio::time::{sleep, timeout};
@@ -75,11 +75,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     record.error = supervise(limit, run_phases(args, &run, &mut record)).await?;
     record.report.close(&run, record.error.is_some());
     let outcome = Outcome::new(record, &kindred_check::read_file(&run.history)?);
-    match args.run.output {
-        Output::Json => output::json(&outcome)?,
-        Output::Table => print!("{}", outcome.table()),
-    }
-    outcome.failure().map_or(Ok(()), |reason| Err(run.fail(&reason)))
+    run.conclude(&outcome, Outcome::table, outcome.failure())
 }
 
 async fn run_phases(args: &Args, run: &Run<'_>, record: &mut RunRecord) -> anyhow::Result<()> {
@@ -114,9 +110,7 @@ async fn run_phases(args: &Args, run: &Run<'_>, record: &mut RunRecord) -> anyho
     let verified = edge::while_following(&mut follower, verify).await;
     (record.sessions, record.watch_gaps) = (world.session_count(), world.gaps.take());
     record.report.panics = panics(&cluster);
-    // No graceful shutdown is needed: everything acknowledged is on disk.
-    cluster.kill_all();
-    world.recorder.finish()?;
+    world.shut_down(&mut cluster)?;
     verified
 }
 

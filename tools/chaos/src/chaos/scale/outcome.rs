@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::validators::Tally;
 use crate::chaos::outcome::{OperationCounts, count_operations, unanswered_operations};
-use crate::chaos::report::Report;
+use crate::chaos::report::{Report, first_failure};
 
 /// One change of the number of nodes, and the load on the balanced cluster after it.
 #[derive(Debug, Serialize)]
@@ -86,9 +86,7 @@ impl Outcome {
     }
 
     pub(super) fn failure(&self) -> Option<String> {
-        let found = self.findings().into_iter().find(|(_, count)| *count > 0);
-        let failure = self.record.error.clone().or(found.map(|(name, count)| format!("{name}: {count}")));
-        failure.or((!self.vacuous.is_empty()).then(|| format!("insufficient coverage: {}", self.vacuous.join(", "))))
+        self.record.error.clone().or_else(|| first_failure(&self.findings(), &self.vacuous))
     }
 
     pub(super) fn table(&self) -> String {

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kindred_cli::cluster::Topology;
-use kindred_cli::output::{self, Exit, Output};
+use kindred_cli::output::Exit;
 use kindred_cli::process::server_binary;
 use kindred_recorder::driver::Timing;
 
@@ -60,11 +60,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     record.error = supervise(TIMEOUT, run_rollout(&run, &old, args.seed, &mut record)).await?;
     record.report.close(&run, record.error.is_some());
     let outcome = Outcome::new(record, &kindred_check::read_file(&run.history)?);
-    match args.run.output {
-        Output::Json => output::json(&outcome)?,
-        Output::Table => print!("{}", outcome.table()),
-    }
-    outcome.failure().map_or(Ok(()), |reason| Err(run.fail(&reason)))
+    run.conclude(&outcome, Outcome::table, outcome.failure())
 }
 
 async fn run_rollout(run: &Run<'_>, old: &Path, seed: u64, record: &mut RunRecord) -> anyhow::Result<()> {
@@ -97,8 +93,6 @@ async fn run_rollout(run: &Run<'_>, old: &Path, seed: u64, record: &mut RunRecor
     let verified = edge::while_following(&mut follower, verify).await;
     (record.report.stood_still_ms, record.watch_gaps) = (stall_ms, world.gaps.take());
     record.report.panics = panics(&cluster);
-    // No graceful shutdown is needed: everything acknowledged is on disk.
-    cluster.kill_all();
-    world.recorder.finish()?;
+    world.shut_down(&mut cluster)?;
     verified
 }

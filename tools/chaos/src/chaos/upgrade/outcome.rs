@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::metrics::Counters;
 use crate::chaos::outcome::{count_operations, unanswered_operations};
-use crate::chaos::report::Report;
+use crate::chaos::report::{Report, first_failure};
 
 /// A period with one mix of releases.
 #[derive(Debug, Serialize)]
@@ -71,9 +71,7 @@ impl Outcome {
     }
 
     pub(super) fn failure(&self) -> Option<String> {
-        let found = self.findings().into_iter().find(|(_, count)| *count > 0);
-        let failure = self.record.error.clone().or(found.map(|(name, count)| format!("{name}: {count}")));
-        failure.or((!self.vacuous.is_empty()).then(|| format!("insufficient coverage: {}", self.vacuous.join(", "))))
+        self.record.error.clone().or_else(|| first_failure(&self.findings(), &self.vacuous))
     }
 
     pub(super) fn table(&self) -> String {

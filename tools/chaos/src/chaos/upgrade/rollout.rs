@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use kindred_check::Note;
 use kindred_cli::launcher::{NodeProcess, Signal};
 use kindred_cli::output::exit;
 use kindred_core::cluster::version::ClusterVersion;
@@ -109,10 +108,7 @@ impl Rollout<'_, '_, '_> {
         let world = self.injector.world;
         let process = self.node(node);
         let name = process.name.clone();
-        world
-            .recorder
-            .note("chaos", Note::Kill { node: name.clone(), shard: None, point: "upgrade".into(), log_index: None });
-        world.set_up(node, false);
+        world.note_kill("chaos", node, "upgrade", None, None);
         if stop == Stop::Kill {
             process.kill();
             return Ok(());

@@ -12,9 +12,8 @@ mod users;
 use std::cell::Cell;
 use std::time::Duration;
 
-use kindred_cli::cluster::Topology;
 use kindred_cli::connect;
-use kindred_cli::output::{self, Output};
+use kindred_cli::output::Output;
 use kindred_client::Client;
 use kindred_recorder::driver::Timing;
 use kindred_wire::caller::Role;
@@ -45,13 +44,7 @@ pub(super) async fn run(args: &RunArgs) -> anyhow::Result<()> {
     let history = run.kept_history(error.is_some());
     let report = kindred_check::check_history(&kindred_check::read_file(&run.history)?);
     let outcome = Outcome::new(figures, report, steps, history, error);
-    match args.output {
-        Output::Json => output::json(&outcome)?,
-        Output::Table => print!("{}", outcome.table()),
-    }
-    if let Some(reason) = outcome.error {
-        return Err(run.fail(&reason));
-    }
+    run.conclude(&outcome, Outcome::table, outcome.error.clone())?;
     if args.output == Output::Table {
         println!("\nThe cluster named every fault and reverted the bad policy by itself. No session was lost.");
     }
@@ -59,13 +52,7 @@ pub(super) async fn run(args: &RunArgs) -> anyhow::Result<()> {
 }
 
 async fn run_steps(run: &Run<'_>, narrator: &mut Narrator, figures: &mut Figures) -> anyhow::Result<()> {
-    narrator.begin("start", "start a cluster of three nodes, one process per region", &[]);
-    narrator.wait("the nodes to elect leaders");
-    let (mut cluster, _, harness) = run.start(Topology::Loopback, None, TIMING).await?;
-    for node in &cluster.nodes {
-        narrator.say(&format!("{:12} {:16} pid {}", node.name, node.gateway, node.pid().unwrap_or_default()));
-    }
-    narrator.end(&run.recorder);
+    let (mut cluster, _, harness) = super::start_cluster(run, narrator, &[], TIMING).await?;
     let net = connect::net(cluster.tls.as_deref(), Role::Operator.name())?;
     let operator = Client::connect(net, &cluster.gateways())?;
     let gateway = connect::net(cluster.tls.as_deref(), Role::Gateway.name())?;
@@ -73,8 +60,7 @@ async fn run_steps(run: &Run<'_>, narrator: &mut Narrator, figures: &mut Figures
     let users = Users::new(&harness, Client::connect(gateway, &cluster.gateways())?);
     let mut story = Story { harness: &harness, traffic: &traffic, users: &users, operator, narrator, figures };
     let result = replay(&mut story).await;
-    cluster.kill_all();
-    harness.recorder.finish()?;
+    harness.shut_down(&mut cluster)?;
     result
 }
 
