@@ -10,7 +10,7 @@ use kindred_core::cluster::features::Feature;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::{AccountId, AccountRecoveryId, PublicKey, SessionId};
 use kindred_core::limits::{ACCOUNT_RECOVERY_WAIT_MS_MAX, ACCOUNT_RECOVERY_WAIT_MS_MIN};
-use kindred_core::model::Rejection;
+use kindred_core::model::{Account, Rejection};
 use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::outcome::Outcome;
 use kindred_wire::caller::LOGIN_AGE_METADATA;

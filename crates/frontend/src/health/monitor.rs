@@ -20,7 +20,7 @@ use super::ticket_log::TicketLog;
 pub(crate) struct Monitor {
     /// Weak, because the shards hold this monitor as their observer.
     pub(super) shards: Weak<dyn Shards>,
-    pub(super) counts: Arc<Counts>,
+    pub(crate) counts: Arc<Counts>,
     pub(super) endings: Arc<Endings>,
     pub(super) callers: Arc<Callers>,
     pub(super) handoffs: Arc<Handoffs>,

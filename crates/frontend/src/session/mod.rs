@@ -41,6 +41,7 @@ use crate::admission::Admission;
 use crate::health::counting::sessions::SessionCall;
 use crate::health::monitor::Monitor;
 use crate::linking::incident::{Confirmation, Incidents};
+use crate::request::listing::listing;
 use crate::request::principal::{RequestPrincipal, require_operator};
 use crate::request::reply::{NonceResult, feed_position, invalid, reply, unexpected};
 use crate::routing::ShardRouter;
@@ -208,7 +209,7 @@ impl SessionService {
     async fn list(&self, request: pb::ListSessionsRequest) -> Result<pb::ListSessionsReply, Failure> {
         let id = convert::account_id(&request.account, "account")?;
         let (home, account, read) = self.accounts.read(&id, &request.home_region).await?;
-        Ok(listing::listing(&account, self.router.region_name(home), read.shard_time_ms))
+        Ok(listing(&account, self.router.region_name(home), read.shard_time_ms))
     }
 
     /// Records a gateway as the holder of a session's connection. The gateway needs only a valid token for the session.

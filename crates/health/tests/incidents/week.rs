@@ -115,12 +115,12 @@ impl Cluster {
         self.recent.push_front(counts);
         self.recent.truncate(15);
         // The baseline changes ever more slowly as it grows.
-        if minute % (self.baseline.seconds / 600).max(1) == 0 {
+        if minute.is_multiple_of((self.baseline.seconds / 600).max(1)) {
             self.history.compact(NODE, now_ms);
             self.baseline = self.history.baseline(NODE, now_ms);
         }
         // So do the expected renewals, which take long to compute.
-        if minute % 5 == 0 {
+        if minute.is_multiple_of(5) {
             self.expected_renewals = self.history.expected_renewals(NODE, now_ms);
         }
         self.baseline.expected_renewals.clone_from(&self.expected_renewals);

@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use super::endings::repeat_key;
 use crate::metrics;
 
-pub(in crate::health) struct Counts {
+pub(crate) struct Counts {
     /// Weak, because the shards hold the monitor as their observer.
     shards: Weak<dyn Shards>,
     env: Env,
@@ -109,7 +109,7 @@ impl Counts {
         self.recorder.lock().record_session(self.now_ms(), count);
     }
 
-    pub(in crate::health) fn record_anomaly(&self, anomaly: &Anomaly) {
+    pub(crate) fn record_anomaly(&self, anomaly: &Anomaly) {
         self.recorder.lock().record_anomaly(self.now_ms(), anomaly);
     }
 
