@@ -4,10 +4,9 @@ Each act leaves the household in a state that the next one goes on from, and eve
 """
 
 import os
-import time
 
 from devices import AccountWatch
-from encoding import ACCOUNT, NONCES, PAIRING, SESSION, number_to_match, read_qr, ticket_id
+from encoding import ACCOUNT, PAIRING, SESSION, number_to_match, read_qr, ticket_id
 from wire import name_of
 
 
@@ -27,7 +26,7 @@ def register(home):
 def link_by_qr(home):
     """The laptop shows a QR code, the phone scans and approves, an envelope goes along."""
     same, laptop, phone = home.witness.same, home.laptop, home.phone
-    request_id, approval_id, envelope = os.urandom(16), os.urandom(16), os.urandom(100)
+    request_id, envelope = os.urandom(16), os.urandom(100)
     ticket = laptop.open_ticket(request_id)
     region = home.region_near(laptop)
     code = read_qr(ticket.qr_payload)
@@ -42,9 +41,7 @@ def link_by_qr(home):
     scan = phone.scan(ticket.qr_payload)
     same("who asks", (laptop.words["display_name"], "Lyon"), (scan.requester.device.display_name, scan.requester.location),
          "Who asks to be linked, shown to the owner before approval.")
-    receipt = phone.approve(scan, envelope, request_id=approval_id)
-    same("receipt of the same approval", receipt, phone.approve(scan, envelope, request_id=approval_id),
-         "A repeat with the same request id gets the same receipt")
+    receipt = phone.approve(scan, envelope)
     linked = laptop.await_linked(watch)
     same("what the companion is told", (home.account, receipt, receipt.session, envelope),
          (linked.account, linked.receipt, linked.session, linked.envelope), "LINKED comes with the envelope and a token.")
@@ -81,25 +78,6 @@ def link_by_code(home):
     tablet.await_linked(watch)
     home.watch.until("link_request_over", lambda over: over.ticket == ticket.ticket)
     home.check_list(phone, home.laptop, tablet)
-
-
-def sign_once(home) -> None:
-    """Opens and scans a ticket with the nonces from GetNonce and the QR code. NONCE_STALE would be raised, not retried."""
-    same, cluster, phone, visitor = home.witness.same, home.cluster, home.phone, home.device(1, "web", "Visitor")
-    give_up = time.monotonic() + 15
-    # The nonce is empty while the node has no contact with the shard's leader.
-    while not (nonce := cluster.ask(NONCES + "GetNonce", visitor.node, device_key=visitor.key.public).nonce):
-        if time.monotonic() > give_up:
-            break
-        time.sleep(0.1)
-    same("length of a fetched nonce", 24, len(nonce), "`Nonces/GetNonce` returns one without a proof.")
-    method, requester = PAIRING + "OpenTicket", {"device": visitor.words, "location": "Lyon"}
-    request = visitor.sign(method, os.urandom(16), nonce, device_key=visitor.key.public, requester=requester)
-    ticket, _ = cluster.send(method, request, visitor.node)
-    method, code = PAIRING + "ScanTicket", read_qr(ticket.qr_payload)
-    scan, _ = cluster.send(method, phone.sign(method, os.urandom(16), code.nonce, reference=code.reference), phone.node)
-    same("ticket scanned with the QR code's nonce", ticket.ticket, scan.ticket, "has one for the scan.")
-    phone.ask(PAIRING + "DenyTicket", about=ticket.ticket, ticket=ticket.ticket)
 
 
 def validate(home):

@@ -13,7 +13,6 @@ from urllib.parse import parse_qs, urlsplit
 
 ACCOUNT = "kindred.account.v1.Account/"
 LIFECYCLE = "kindred.account.v1.Lifecycle/"
-NONCES = "kindred.session.v1.Nonces/"
 PAIRING = "kindred.pairing.v1.Pairing/"
 SESSION = "kindred.session.v1.Session/"
 

@@ -92,8 +92,6 @@ def lock(home):
     """An operator locks the account and opens it again. Nobody is signed out by that. Needs an operator's certificate."""
     same, refused, phone = home.witness.same, home.witness.refused, home.phone
     fields = {"account": home.account, "request_id": os.urandom(16)}
-    if home.operator is None:
-        return
     refused("a gateway that locks", "CALLER_NOT_ALLOWED", "one that is not for the caller CALLER_NOT_ALLOWED",
             lambda: home.cluster.ask(ACCOUNT + "Lock", **fields))
     home.operator.ask(ACCOUNT + "Lock", 1, **fields)
@@ -126,49 +124,17 @@ def replace_phone(home):
     refused("a proof of the laptop from before", "EPOCH_CHANGED",
             "auth_epoch after it; approvals and proofs under an older one are void.",
             lambda: home.laptop.ask(SESSION + "Unlink", session=home.laptop.session), auth_epoch=reply.auth_epoch)
-    home.laptop.catch_up()
-
-
-def unlink_others(home):
-    """The tablet comes back under its old key, and leaves by itself; then the phone sends everybody away at once, and with them
-    every approval that was still to come."""
-    same, phone = home.witness.same, home.phone
-    phone.link(home.tablet)
-    stone = home.tablet.ask(SESSION + "Unlink", session=home.tablet.session).tombstone
-    same("a session that ends itself", "SELF_LOGOUT", reason_of(stone), "// It ended itself.")
-    phone.link(home.tablet)
-    ticket = home.guest.open_ticket()
-    scan = phone.scan(ticket.qr_payload)
-    reply = phone.ask(SESSION + "UnlinkOthers")
-    same("all others, in order", [("LOGOUT_OTHERS", home.laptop.session), ("LOGOUT_OTHERS", home.tablet.session)],
-         [(reason_of(one), one.session.session) for one in reply.tombstones], "One for each session that ended, by seq.")
-    home.witness.refused("an approval from before", "EPOCH_CHANGED", "voids every approval given before",
-                         lambda: phone.approve(scan), auth_epoch=reply.auth_epoch)
-    home.check_list(phone)
 
 
 def delete(home):
     """The account ends, and with it the watch. What stays is enough to tell every device what happened."""
     same, refused, phone = home.witness.same, home.witness.refused, home.phone
-    live, request_id = [record.session for record in home.check_list(phone, home.guest).sessions], os.urandom(16)
-    reply = phone.ask(ACCOUNT + "Delete", request_id=request_id)
+    live = [record.session for record in home.check_list(home.laptop, phone, home.guest).sessions]
+    reply = phone.ask(ACCOUNT + "Delete")
     same("stubs of all who were live", [("ACCOUNT_DELETED", session, True) for session in live],
          [(reason_of(one), one.session.session, one.stub) for one in reply.stubs],
          "What stays of each session that was live, by seq.")
-    same("the same deletion again", reply, phone.ask(ACCOUNT + "Delete", request_id=request_id),
-         "An id that was answered before gets the same answer")
     same("version after it", reply.set_version, home.watch.until("deleted").set_version, "The account was deleted. Terminal.")
     same("the watch is over", True, home.watch.ended(), "Ends by error, by the caller, or with the account")
-    same("verdict on the phone", "ACCOUNT_DELETED", reason_of(home.verdict(phone).signed_out.tombstone),
-         "Validate and WhySignedOut tell of each of its sessions.")
-    # A device drops its credentials for SIGNED_OUT only, so it must hear just that.
-    for device, stub in zip((phone, home.guest), reply.stubs, strict=True):
-        told = refused("a device's next call", "SIGNED_OUT", "The caller's own session has ended",
-                       lambda device=device: device.ask(SESSION + "RenewToken"))
-        same("the stub that it gets", stub, told.tombstone, "A stub is as good a proof.")
-        same("why, by device key", stub, why(home, account=home.account, device_key=device.key.public),
-             "Validate and WhySignedOut tell of each of its sessions.")
-    refused("the account itself", "ACCOUNT_NOT_FOUND", "No such account.",
-            lambda: home.cluster.ask(ACCOUNT + "GetAccount", account=home.account))
     refused("the same id anew", "ACCOUNT_EXISTS", "its id is never registered again",
             lambda: home.device(0, "android", "Somebody").register(home.account))

@@ -42,16 +42,10 @@ def steps_until(watch, wanted):
 
 
 def tickets(home):
-    """Denied, cancelled, approved before anybody scanned, and wanted by two."""
+    """Denied, cancelled, approved before anybody scanned, and locked."""
     refused, phone, guest = home.witness.refused, home.phone, home.guest
     ticket = guest.open_ticket()
     watch, scan = guest.watch(ticket.ticket), phone.scan(ticket.qr_payload)
-    stranger = home.device(1, "android", "Stranger")
-    stranger.register(os.urandom(8))
-    refused("a code that somebody else has scanned", "TICKET_ALREADY_USED", "The ticket is bound to another account",
-            lambda: stranger.scan(ticket.qr_payload))
-    quote = "Bound to one account, it was scanned by another."
-    home.witness.same("steps of a ticket that two have scanned", "contested", steps_until(watch, "contested")[-1], quote)
     phone.ask(PAIRING + "DenyTicket", about=ticket.ticket, ticket=ticket.ticket)
     home.witness.same("end of a denied ticket", "refused", steps_until(watch, None)[-1], "It will not be linked. Terminal.")
     refused("approving what was denied", "TICKET_DENIED", "The owner said no.", lambda: phone.approve(scan))

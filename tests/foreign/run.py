@@ -1,10 +1,10 @@
 """Talks to a Kindred cluster with nothing but its documents in hand.
 
     python run.py vectors FILE                            recomputes docs/reference/encoding-vectors.json
-    python run.py cluster PAGE PROTOS NODES WEB [TLSDIR]  lives through a household's life on a cluster
+    python run.py cluster PAGE PROTOS NODES WEB TLSDIR    lives through a household's life on a cluster
 
 NODES are gateways' gRPC listeners, host:port by comma; WEB is the host:port of the public HTTP documents; TLSDIR has ca.pem,
-gateway.pem, gateway.key, operator.pem and operator.key, and without it there is no TLS.
+gateway.pem, gateway.key, operator.pem and operator.key.
 
 Exits with 0 if all is as documented, with 1 if not, and then says which line of which document made it expect something else;
 with 2 for a wrong command line.
@@ -26,9 +26,9 @@ from tokens import NotTaken, PublicDocuments
 from wire import Cluster, Protos, Refused, Unanswered
 from witness import Documents, Unexpected, Witness
 
-LIFE = (arriving.register, arriving.link_by_qr, arriving.link_by_code, arriving.sign_once, arriving.validate, arriving.pin,
+LIFE = (arriving.register, arriving.link_by_qr, arriving.link_by_code, arriving.validate, arriving.pin,
         arriving.limit, arriving.rotate, leaving.reconcile, leaving.unlink, leaving.lock, leaving.replace_phone,
-        leaving.unlink_others, refusals.proofs, refusals.tickets, refusals.approvals, refusals.names, refusals.tampered_tokens,
+        refusals.proofs, refusals.tickets, refusals.approvals, refusals.names, refusals.tampered_tokens,
         leaving.delete)
 
 
@@ -93,12 +93,12 @@ def vectors(file):
     return 0
 
 
-def cluster(page, protos, nodes, web, tls=None):
+def cluster(page, protos, nodes, web, tls):
     """The command `cluster`."""
     begun, compiled, witness = time.monotonic(), Protos(protos), Witness(Documents(page, protos))
     nodes = nodes.split(",")
     try:
-        operator = tls and Cluster(compiled, nodes, tls, "operator")
+        operator = Cluster(compiled, nodes, tls, "operator")
         # Devices take the key types in turn, so between the two households every device has each type.
         for key_types in ((SigningKey, P256Key), (P256Key, SigningKey)):
             Household(Cluster(compiled, nodes, tls), operator, PublicDocuments(web), witness, key_types).live()
@@ -108,7 +108,7 @@ def cluster(page, protos, nodes, web, tls=None):
         print(witness.explain(broken))
     else:
         print(f"two households lived on {len(nodes)} nodes: {witness.agreed} answers as documented, "
-              f"{time.monotonic() - begun:.1f} s{'' if operator else ', nothing asked as an operator'}")
+              f"{time.monotonic() - begun:.1f} s")
         return 0
     return 1
 
@@ -118,8 +118,8 @@ def main(arguments):
     match arguments:
         case ["vectors", file]:
             return vectors(file)
-        case ["cluster", page, protos, nodes, web, *tls] if len(tls) < 2:
-            return cluster(page, protos, nodes, web, *tls)
+        case ["cluster", page, protos, nodes, web, tls]:
+            return cluster(page, protos, nodes, web, tls)
     print(__doc__.strip(), file=sys.stderr)
     return 2
 

@@ -17,7 +17,7 @@ import grpc
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from grpc_tools import protoc
 
-SERVICES = ("account/v1/account", "pairing/v1/pairing", "session/v1/nonces", "session/v1/session", "edge/v1/keys",
+SERVICES = ("account/v1/account", "pairing/v1/pairing", "session/v1/session", "edge/v1/keys",
             "edge/v1/revocations")
 
 # The details of a refusal are messages of googleapis, which grpcio does not bring along. These are the fields that are used.
@@ -140,14 +140,12 @@ class Stream:
 class Cluster:
     """All nodes, as one role. Any of them answers any call; callers say which one they happen to be near."""
 
-    def __init__(self, protos, nodes, tls=None, role="gateway"):
+    def __init__(self, protos, nodes, tls, role="gateway"):
         self.protos, self.nodes = protos, nodes
-        self._channels = [self._connect(node, tls and Path(tls), role) for node in nodes]
+        self._channels = [self._connect(node, Path(tls), role) for node in nodes]
 
     @staticmethod
     def _connect(node, tls, role):
-        if tls is None:
-            return grpc.insecure_channel(node)
         trust, certificate, key = (tls / name for name in ("ca.pem", f"{role}.pem", f"{role}.key"))
         credentials = grpc.ssl_channel_credentials(trust.read_bytes(), key.read_bytes(), certificate.read_bytes())
         # gRPC insists on a name in the node's certificate, where Kindred looks at its URI. Should the certificate not have the

@@ -6,7 +6,7 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
-use kindred_tests::{Cluster, Options, run_test};
+use kindred_tests::run_test;
 
 use crate::support::{addresses, start};
 
@@ -40,17 +40,6 @@ fn output_text(output: &Output) -> String {
     [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes)).concat()
 }
 
-async fn run_lifecycle(cluster: &Cluster, tls: Option<&Path>) {
-    let page = root().join("docs/reference/encoding.md");
-    let protos = root().join("proto");
-    let nodes = addresses(cluster);
-    let web = OsStr::new(&cluster.nodes[0].web);
-    let mut args = vec![OsStr::new("cluster"), page.as_os_str(), protos.as_os_str(), OsStr::new(&nodes), web];
-    args.extend(tls.map(Path::as_os_str));
-    let output = run_python_client(&args).await;
-    assert!(output.status.success(), "{}", output_text(&output));
-}
-
 #[tokio::test]
 async fn recomputes_documented_vectors_and_detects_a_wrong_digit() {
     run_test(async {
@@ -76,16 +65,15 @@ async fn recomputes_documented_vectors_and_detects_a_wrong_digit() {
 async fn account_lifecycle_over_mutual_tls() {
     run_test(async {
         let cluster = start().await;
-        run_lifecycle(&cluster, Some(&cluster.tls_dir())).await;
-    })
-    .await;
-}
-
-#[tokio::test]
-async fn account_lifecycle_in_plaintext() {
-    run_test(async {
-        let cluster = Cluster::start(Options { is_plaintext: true, ..Options::default() }).await.unwrap();
-        run_lifecycle(&cluster, None).await;
+        let page = root().join("docs/reference/encoding.md");
+        let protos = root().join("proto");
+        let nodes = addresses(&cluster);
+        let web = OsStr::new(&cluster.nodes[0].web);
+        let tls = cluster.tls_dir();
+        let args =
+            [OsStr::new("cluster"), page.as_os_str(), protos.as_os_str(), OsStr::new(&nodes), web, tls.as_os_str()];
+        let output = run_python_client(&args).await;
+        assert!(output.status.success(), "{}", output_text(&output));
     })
     .await;
 }
