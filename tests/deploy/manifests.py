@@ -25,6 +25,9 @@ PROFILES = sorted(path.stem for path in (CHART / "profiles").glob("*.yaml"))
 
 Object = dict[str, Any]
 
+# The loader in C is much faster, but not every build of PyYAML has it.
+YAML_LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
+
 # Helm's `lookup` needs an API server. This replaces the one template that calls it; `make kubernetes-test` runs the
 # original.
 LOOKUP = """{{- define "kindred.lookup" -}}
@@ -85,7 +88,7 @@ def tool(name: str) -> str:
 
 
 def parse(text: str) -> list[Object]:
-    return [document for document in yaml.safe_load_all(text) if document]
+    return [document for document in yaml.load_all(text, YAML_LOADER) if document]
 
 
 def render(

@@ -22,6 +22,7 @@ CASES_FILE = ROOT / "tests/deploy/alerts_test.yaml"
 RUNBOOK = "docs/how-to/runbook.md"
 
 ALERTS = [rule for group in yaml.safe_load(ALERTS_FILE.read_text())["groups"] for rule in group["rules"]]
+CASES = yaml.safe_load(CASES_FILE.read_text())["tests"]
 DASHBOARD = json.loads((ROOT / "deploy/helm/kindred/files/dashboard.json").read_text())
 PANELS = [panel for panel in DASHBOARD["panels"] if panel["type"] != "row"]
 TARGETS = [target for panel in PANELS for target in panel["targets"]]
@@ -208,7 +209,7 @@ def test_alerts_behave_as_their_cases_say() -> None:
 @pytest.mark.parametrize("alert", ALERTS, ids=lambda alert: alert["alert"])
 def test_alert_has_a_case_that_fires_and_one_that_does_not(alert: dict[str, Any]) -> None:
     outcomes = set()
-    for case in yaml.safe_load(CASES_FILE.read_text())["tests"]:
+    for case in CASES:
         has_neighbour = any('namespace="healthy"' in series["series"] for series in case["input_series"])
         checks = [check for check in case["alert_rule_test"] if check["alertname"] == alert["alert"]]
         outcomes |= {bool(check["exp_alerts"]) for check in checks if has_neighbour}
