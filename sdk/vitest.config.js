@@ -1,7 +1,9 @@
 import { fileURLToPath, URL } from 'node:url';
 import { defineConfig } from 'vitest/config';
 
-const LAST = 'test/leader-kill.test.ts';
+/** These need modules of their own, because they call `vi.mock` or install React Native's substitutes. */
+const ISOLATED = 'test/{calls,compatibility,network,platforms/signer}.test.ts';
+const SLOW = 'test/slow/*.test.ts';
 const OPERATED = 'test/operator.test.ts';
 const source = (name) => fileURLToPath(new URL(`src/${name}.ts`, import.meta.url));
 const shared = {
@@ -19,11 +21,32 @@ const shared = {
 export default defineConfig({
   test: {
     globalSetup: 'test/support/cluster.ts',
+    // The tests mostly wait, so several workers help even on two cores.
+    maxWorkers: 3,
+    // With a lower minimum, Vitest 3 stops an idle worker twice and fails the run.
+    minWorkers: 3,
+    poolOptions: {
+      forks: {
+        // A worker loads the SDK once for all its files.
+        isolate: false,
+        // Node 20 has its own WebSocket only with this flag.
+        execArgv: ['--experimental-websocket'],
+      },
+    },
     projects: [
-      { test: { ...shared, name: 'healthy', include: ['test/{,platforms/}*.test.ts'], exclude: [OPERATED, LAST] } },
-      // All tests share one cluster, so those that change its policy, open incidents or kill a node run last.
+      {
+        test: {
+          ...shared,
+          name: 'healthy',
+          include: ['test/**/*.test.ts'],
+          exclude: [ISOLATED, OPERATED, SLOW],
+          setupFiles: 'test/support/shared-modules.ts',
+        },
+      },
+      { test: { ...shared, name: 'isolated', include: [ISOLATED], pool: 'threads' } },
+      // The tests share one cluster, so those that change its policy or open incidents run last.
       { test: { ...shared, name: 'operated', include: [OPERATED], sequence: { groupOrder: 1 } } },
-      { test: { ...shared, name: 'degraded', include: [LAST], sequence: { groupOrder: 2 } } },
+      { test: { ...shared, name: 'slow', include: [SLOW], sequence: { groupOrder: 2 } } },
     ],
   },
 });

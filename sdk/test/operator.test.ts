@@ -1,25 +1,9 @@
 // Policies and incidents apply to the whole cluster, so these tests run one at a time, after the others.
-import { writeFileSync } from 'node:fs';
-import { join } from 'node:path';
 import { expect, onTestFinished, test } from 'vitest';
-import { memoryStorage } from '../src/index.js';
-import { ctl, names, newPhone, offer, open, pair, refusal, temporaryDirectory } from './support/devices.js';
-import { Proxy } from './support/servers.js';
+import { ctl, names, newPhone, offer, open, pair, refusal } from './support/devices.js';
+import { usePolicy } from './support/policy.js';
 
 const MESSAGE = 'Linking is slow: <b>"50 %"</b> in 東京';
-
-/** Rolls a policy out to everyone until the test ends, and returns its version. */
-async function usePolicy(policy: string): Promise<number> {
-  const file = join(temporaryDirectory(), 'plan.toml');
-  writeFileSync(file, `[policy]\n${policy}\n[[stages]]\npercent = 50\nbake = "1s"\nmin_attempts = 0\n`);
-  await ctl('rollout', 'start', file);
-  onTestFinished(() => ctl('rollout', 'rollback'));
-  await expect.poll(async () => (await ctl('rollout', 'status')).rollouts[0].state).toBe('completed');
-  // A node learns of the completion a moment later. An operator's change returns only once all nodes know of it.
-  const { incident } = await ctl('incident', 'open', '--message', 'barrier');
-  await ctl('incident', 'close', String(incident.id));
-  return (await ctl('rollout', 'status')).active.version;
-}
 
 async function openIncident(): Promise<{ id: string; message: string }> {
   const id = String((await ctl('incident', 'open', '--message', MESSAGE)).incident.id);
@@ -49,28 +33,6 @@ test('a policy refuses an old version and a method, and says what would work', a
   expect(await outdated.diagnosis).toMatchObject({ cause: 'APP_VERSION', advice: expect.arrayContaining(['UPDATE']) });
   const typed = await refusal((await open('laptop')).link({ account: 'ann' }));
   expect(typed).toMatchObject({ reason: 'CALLER_NOT_ALLOWED', policyVersion, metadata: { allowed_methods: 'qr' } });
-});
-
-test('a ticket that expired and was removed while its device was away', { timeout: 240_000 }, async () => {
-  await usePolicy('qr_ticket_ttl = "5s"');
-  const [proxy, storage, phone] = [await Proxy.start(), memoryStorage(), await newPhone()];
-  const [offline, closed] = [await open('offline', { url: proxy.url }), await open('closed', { storage })];
-  const left = await offer(closed);
-  await closed.close();
-  const watched = await offer(offline);
-  proxy.goDown();
-  const { ticket, expiresAt } = offline.state.pairing!;
-  await expect.poll(() => Date.now()).toBeGreaterThan(expiresAt! + 5_000);
-  const scan = () =>
-    phone.scan(watched.qr).then(
-      () => ticket,
-      (error) => error.reason,
-    );
-  await expect.poll(scan, { timeout: 180_000, interval: 3_000 }).toBe('TICKET_NOT_FOUND');
-
-  proxy.comeBack();
-  await expect(watched.outcome).rejects.toMatchObject({ reason: 'TICKET_EXPIRED' });
-  expect((await offer(await open('reopened', { storage }))).qr).not.toBe(left.qr);
 });
 
 test('during an incident, signing out all others needs a confirmation, and unlinking one does not', async () => {

@@ -1,4 +1,4 @@
-// The package against one `kindred dev`. The last tests kill a node and then stop the cluster.
+// The package against a cluster of its own, which has a webhook. The last test kills a node and then the rest.
 import { randomUUID } from 'node:crypto';
 import { once } from 'node:events';
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
@@ -17,7 +17,6 @@ import { createKindredServer, type KindredEvent, type ServerOptions } from '../.
 import { openWebSocket } from '../../src/websocket.js';
 import type { Cluster } from '../support/cluster.js';
 import { kindredBin, start } from '../support/process.js';
-import { installPackage } from './package.js';
 import { create, listen, serve, unusedUrl } from './support.js';
 
 const directory = mkdtempSync(join(tmpdir(), 'kindred-server-'));
@@ -25,9 +24,8 @@ const receiver = express();
 const receiverServer = createServer(receiver);
 const deliveries: { body: Buffer; headers: Record<string, string>; event: KindredEvent }[] = [];
 let dev: ReturnType<typeof start>;
-let cluster: Cluster & { backend: { urls: string[]; key: string }; webhook: { secret: string } };
+let cluster: Cluster & { webhook: { secret: string } };
 let settings: ServerOptions;
-let installed: Promise<string>;
 
 beforeAll(async () => {
   const webhook = `${await listen(receiverServer)}/webhook`;
@@ -38,9 +36,6 @@ beforeAll(async () => {
     backendKey: cluster.backend.key,
     webhookSecret: cluster.webhook.secret,
   };
-  // It proceeds while the first tests wait for the cluster, and its own test reports a failure.
-  installed = installPackage(directory);
-  installed.catch(() => {});
   const kindred = createKindredServer(settings);
   receiver.post('/webhook', express.raw({ type: '*/*' }), (request, response, next) => {
     const { body, headers } = request;
@@ -49,7 +44,7 @@ beforeAll(async () => {
 });
 
 afterAll(async () => {
-  await Promise.allSettled([dev?.stop(), installed]);
+  await dev?.stop();
   receiverServer.close().closeAllConnections();
   rmSync(directory, { recursive: true });
 });
@@ -316,44 +311,6 @@ test('a private CA is trusted only if it is configured', async () => {
   const { kindred } = create({ ...settings, backendUrl, ca: `\ufeff${read('ca.pem').replaceAll('\n', '\r\n')}` });
   await kindred.ready();
   await expect(kindred.lock({ account: 'nobody', reason: 'a' })).rejects.toMatchObject({ reason: 'ACCOUNT_NOT_FOUND' });
-});
-
-test('the packed SDK runs the code of SERVER.md', { timeout: 300_000 }, async () => {
-  const cwd = await installed;
-  const port = new URL(await unusedUrl()).port;
-  const guide = readFileSync(join(cwd, 'node_modules/@kindred/sdk/SERVER.md'), 'utf8').replaceAll('3000', port);
-  const [serverCode, deviceCode] = Array.from(guide.matchAll(/```js\n(.*?)```/gs), (match) => match[1]);
-  const linkedDevice = `
-    import { Kindred, memoryStorage } from '@kindred/sdk';
-    globalThis.WebSocket ??= (await import('ws')).WebSocket;
-    const kindred = await Kindred.open({ url: '${cluster.url}', storage: memoryStorage(), device: { name: 'phone' } });
-    await kindred.register({ account: 'ann' });
-    ${deviceCode}
-    await new Promise((resolve) => socket.addEventListener('message', resolve));
-    await kindred.fetch('http://localhost:${port}/api/password', { method: 'POST' });`;
-  const { backend, webhook } = cluster;
-  const variables = { KINDRED_BACKEND_URL: backend.urls.join(), KINDRED_BACKEND_KEY: backend.key };
-  const env = { ...process.env, ...variables, KINDRED_WEBHOOK_SECRET: webhook.secret, PORT: port, FORCE_COLOR: '0' };
-  const node = (name: string, code: string) => {
-    writeFileSync(join(cwd, name), code);
-    const program = start(process.execPath, [name], { cwd, env });
-    onTestFinished(() => program.stop());
-    return program;
-  };
-
-  const server = node('server.mjs', serverCode);
-  expect(await server.nextLine()).toBe('Listening');
-  const device = node('device.mjs', linkedDevice);
-  let output = '';
-  while (!/^\d+\n/m.test(output)) output += `${await device.nextLine()}\n`;
-  expect(output).toMatch(/account: 'ann',\s+id: '\w{32}',\s+role: 'primary'\s}\nann: hello\n4401\n$/);
-
-  const find = () => deliveries.find(({ event }) => event.type === 'session.ended' && event.data.account === 'ann');
-  await expect.poll(find).toBeDefined();
-  const { body, headers } = find()!;
-  const signed = Object.entries(headers).filter(([name]) => name.startsWith('webhook-'));
-  await fetch(`http://localhost:${port}/webhook`, { method: 'POST', headers: signed, body: String(body) });
-  expect(await server.nextLine()).toBe('session.ended ann');
 });
 
 test('revocations survive the loss of a node, and known sessions the loss of all', async () => {

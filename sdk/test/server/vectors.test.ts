@@ -2,7 +2,7 @@ import { expect, test } from 'vitest';
 import { vector, vectorChecker } from './support.js';
 import { vectors, vectorsFile } from './vectors.js';
 
-test('the vectors file is current; `npm run test:server -- vectors --update` rewrites it', async () => {
+test('the vectors file is current; `npm test -- server/vectors --update` rewrites it', async () => {
   expect(new Set(vectors.cases.map(({ name }) => name)).size).toBe(vectors.cases.length);
   await expect(vectorsFile()).toMatchFileSnapshot('../../../tests/vectors/token-checks.json');
 });

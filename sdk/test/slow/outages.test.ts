@@ -3,11 +3,11 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { fromBinary, toBinary } from '@bufbuild/protobuf';
 import { expect, test } from 'vitest';
-import { ApproveTicketRequestSchema } from '../src/gen/kindred/pairing/v1/pairing_pb.js';
-import { type Kindred, memoryStorage } from '../src/index.js';
-import { Deployment } from './support/deployment.js';
-import { link, newAccount, offer, open, refusal } from './support/devices.js';
-import { FRAME_HEADER_BYTES } from './support/servers.js';
+import { ApproveTicketRequestSchema } from '../../src/gen/kindred/pairing/v1/pairing_pb.js';
+import { type Kindred, memoryStorage } from '../../src/index.js';
+import { Deployment } from '../support/deployment.js';
+import { link, newAccount, offer, open, refusal } from '../support/devices.js';
+import { FRAME_HEADER_BYTES } from '../support/servers.js';
 
 const SLOW = { timeout: 300_000 };
 const POLL = { timeout: 90_000, interval: 500 };
