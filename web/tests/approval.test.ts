@@ -47,7 +47,7 @@ test.skipIf(IS_FIREFOX)('the approval page warns about each mismatch', async ({ 
     return profile;
   };
   const home = await at('192.0.2.7', 'Lyon, France');
-  const { phone } = await ui.register(home);
+  const { phone } = await ui.register(home, { sendsHistory: true });
   const facts = () => Promise.all(['Website', 'Place', 'Network'].map((term) => ui.fact(phone, term).textContent()));
 
   const laptop = await ui.openCompanion(await at('192.0.2.8', 'Lyon, France'), 'Laptop');
@@ -144,7 +144,6 @@ describe.concurrent('the phone page', () => {
 
   test('unlinks a new device that the owner does not recognize', async ({ newProfile }) => {
     const { phone, account } = await ui.register(await newProfile());
-    await ui.hangUploads(phone, 0);
     const notice = (page: Page, name: string) => page.getByRole('group', { name: `New device: ${name}` });
     const answer = (page: Page, name: string, choice = "This wasn't me") =>
       notice(page, name).getByRole('button', { name: choice }).click();

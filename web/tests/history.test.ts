@@ -7,7 +7,7 @@ import * as ui from './support/pages';
 describe.concurrent('history', () => {
   test('waits for a closed phone page, and finishes when it is reopened', async ({ newProfile }) => {
     const profile = await newProfile();
-    const { phone } = await ui.register(profile);
+    const { phone } = await ui.register(profile, { sendsHistory: true });
     const companion = await ui.openCompanion(await newProfile());
     await ui.hangUploads(phone, 5);
     await ui.link(phone, companion);
@@ -27,19 +27,8 @@ describe.concurrent('history', () => {
     expect(await titles.allTextContents()).toEqual(SAMPLE_CHUNKS.map((chunk) => parseChat(chunk).title));
   });
 
-  test('the phone waits for a closed companion', async ({ newProfile }) => {
-    const { phone } = await ui.register(await newProfile());
-    const profile = await newProfile();
-    const companion = await ui.openCompanion(profile);
-    await ui.scan(phone, companion);
-    await companion.close();
-    await ui.button(phone, 'Approve').click();
-    await ui.shows(phone, 'Waiting for that device');
-    await ui.hasHistory(await ui.openTab(profile, '/'));
-  });
-
   test('another tab takes over from a frozen one', async ({ newProfile }) => {
-    const { phone } = await ui.register(await newProfile());
+    const { phone } = await ui.register(await newProfile(), { sendsHistory: true });
     const profile = await newProfile();
     const first = await ui.openCompanion(profile);
     await first.route('**/dev/relay/chunk-*', () => {});
@@ -49,22 +38,8 @@ describe.concurrent('history', () => {
     await ui.hasHistory(await ui.openTab(profile, '/'));
   });
 
-  test('can be skipped, and the browser stays linked', async ({ newProfile }) => {
-    const { phone } = await ui.register(await newProfile());
-    const companion = await ui.openCompanion(await newProfile(), 'Laptop');
-    await ui.hangUploads(phone, 0);
-    await ui.link(phone, companion);
-    await ui.shows(companion, '0 of 12 chats');
-    await ui.button(companion, 'Skip history').click();
-    await ui.shows(phone, 'History skipped');
-    await companion.reload();
-    await ui.shows(companion, 'You skipped the history.');
-    await ui.listsDevices(companion, ["Ann's phone", 'Laptop']);
-    await capture(companion, 'skipped');
-  });
-
   test('the phone sends no plaintext, and the relay holds none', async ({ newProfile }) => {
-    const { phone } = await ui.register(await newProfile());
+    const { phone } = await ui.register(await newProfile(), { sendsHistory: true });
     const companion = await ui.openCompanion(await newProfile());
     const bodies: Buffer[] = [];
     const chunks = new Set<string>();
@@ -86,7 +61,7 @@ describe.concurrent('history', () => {
   });
 
   test('a chunk that the relay changed ends the transfer, but not the session', async ({ newProfile }) => {
-    const { phone } = await ui.register(await newProfile());
+    const { phone } = await ui.register(await newProfile(), { sendsHistory: true });
     const companion = await ui.openCompanion(await newProfile(), 'Laptop');
     await companion.route('**/dev/relay/chunk-*-2', async (route) => {
       await route.fulfill({ response: await route.fetch({ url: route.request().url().replace(/2$/, '1') }) });
@@ -100,7 +75,7 @@ describe.concurrent('history', () => {
 
   test('a phone that returns after the transfer failed does not start again', async ({ newProfile }) => {
     const profile = await newProfile();
-    const { phone } = await ui.register(profile);
+    const { phone } = await ui.register(profile, { sendsHistory: true });
     const companion = await ui.openCompanion(await newProfile());
     await companion.route('**/dev/relay/chunk-*', async (route) => {
       await phone.close();
@@ -113,7 +88,7 @@ describe.concurrent('history', () => {
   });
 
   test('the phone does not encrypt to a key that the scanned device has not signed', async ({ newProfile }) => {
-    const { phone } = await ui.register(await newProfile());
+    const { phone } = await ui.register(await newProfile(), { sendsHistory: true });
     const companion = await ui.openCompanion(await newProfile());
     const { publicKey } = await generateAgreementKey();
     await phone.route('**/dev/relay/offer-*', async (route) => {

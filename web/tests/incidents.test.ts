@@ -29,47 +29,49 @@ async function withPolicy(policy: string): Promise<void> {
   await rollOut(policy);
 }
 
-test("during an incident, pages show the operator's message and ask before signing devices out", async ({
-  newProfile,
-}) => {
-  const { phone, account } = await ui.register(await newProfile());
-  const companion = await ui.openCompanion(await newProfile(), 'Laptop');
-  await ui.link(phone, companion);
-  const { incident } = await ctl('incident', 'open', '--message', MESSAGE);
-  onTestFinished(() => ctl('incident', 'close', String(incident.id)));
-  await ui.shows(companion, MESSAGE);
-  expect(await companion.locator('main img').count()).toBe(0);
-  await capture(companion, 'incident');
-  await openUntilWarned(companion, 'Sign out');
-  await ui.button(companion, 'Sign out anyway').waitFor();
-  await capture(companion, 'incident-sign-out');
-  await ui.button(companion, 'Cancel').click();
+test(
+  "during an incident, pages show the operator's message and ask before signing devices out",
+  { tags: 'slow' },
+  async ({ newProfile }) => {
+    const { phone, account } = await ui.register(await newProfile());
+    const companion = await ui.openCompanion(await newProfile(), 'Laptop');
+    await ui.link(phone, companion);
+    const { incident } = await ctl('incident', 'open', '--message', MESSAGE);
+    onTestFinished(() => ctl('incident', 'close', String(incident.id)));
+    await ui.shows(companion, MESSAGE);
+    expect(await companion.locator('main img').count()).toBe(0);
+    await capture(companion, 'incident');
+    await openUntilWarned(companion, 'Sign out');
+    await ui.button(companion, 'Sign out anyway').waitFor();
+    await capture(companion, 'incident-sign-out');
+    await ui.button(companion, 'Cancel').click();
 
-  await ui.button(phone, 'Sign out all other devices').click();
-  await ui.confirm(phone, 'Sign out');
-  await phone.getByRole('dialog').getByText(MESSAGE).waitFor();
-  await capture(phone, 'phone-incident');
-  await ui.listsDevices(companion, ["Ann's phone", 'Laptop']);
-  await ui.confirm(phone, 'Sign out anyway');
-  await ui.shows(companion, 'One of your devices signed out all the others.');
+    await ui.button(phone, 'Sign out all other devices').click();
+    await ui.confirm(phone, 'Sign out');
+    await phone.getByRole('dialog').getByText(MESSAGE).waitFor();
+    await capture(phone, 'phone-incident');
+    await ui.listsDevices(companion, ["Ann's phone", 'Laptop']);
+    await ui.confirm(phone, 'Sign out anyway');
+    await ui.shows(companion, 'One of your devices signed out all the others.');
 
-  const newPhone = await ui.openTab(await newProfile(), '/phone');
-  await ui.button(newPhone, 'Lost your phone? Recover an account').click();
-  await newPhone.getByLabel('Account name').fill(account);
-  await ui.button(newPhone, 'Start recovery').click();
-  await ui.heading(newPhone, 'Replace your phone during an incident?');
-  await capture(newPhone, 'phone-incident-recovery');
-  await ui.button(newPhone, 'Replace it now').click();
-  await ui.heading(newPhone, 'Link a device');
-  await ui.shows(phone, 'The account moved to a new phone.');
+    const newPhone = await ui.openTab(await newProfile(), '/phone');
+    await ui.button(newPhone, 'Lost your phone? Recover an account').click();
+    await newPhone.getByLabel('Account name').fill(account);
+    await ui.button(newPhone, 'Start recovery').click();
+    await ui.heading(newPhone, 'Replace your phone during an incident?');
+    await capture(newPhone, 'phone-incident-recovery');
+    await ui.button(newPhone, 'Replace it now').click();
+    await ui.heading(newPhone, 'Link a device');
+    await ui.shows(phone, 'The account moved to a new phone.');
 
-  await openUntilWarned(newPhone, 'Sign out of this phone');
-  await ui.confirm(newPhone, 'Sign out');
-  await newPhone.getByRole('dialog').getByText(MESSAGE).waitFor();
-  await capture(newPhone, 'phone-incident-sign-out');
-  await ui.confirm(newPhone, 'Sign out anyway');
-  await ui.heading(newPhone, 'You were signed out');
-});
+    await openUntilWarned(newPhone, 'Sign out of this phone');
+    await ui.confirm(newPhone, 'Sign out');
+    await newPhone.getByRole('dialog').getByText(MESSAGE).waitFor();
+    await capture(newPhone, 'phone-incident-sign-out');
+    await ui.confirm(newPhone, 'Sign out anyway');
+    await ui.heading(newPhone, 'You were signed out');
+  },
+);
 
 test('a stepped-up QR pairing shows the same number on both screens', async ({ newProfile }) => {
   await withPolicy('step_up = "always"');

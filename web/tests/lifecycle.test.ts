@@ -14,7 +14,6 @@ describe.concurrent('the life of a phone', () => {
     const { phone, account } = await ui.register(await newProfile());
     const companion = await ui.openCompanion(await newProfile(), 'Laptop');
     await ui.link(phone, companion);
-    await ui.hasHistory(companion);
     const stayedSignedIn = await ui.watchSignedIn(companion);
     await capture(phone, 'phone-account');
     await ui.button(phone, 'Sign out of this phone').click();

@@ -4,25 +4,27 @@ import { join } from 'node:path';
 import type { Locator, Page } from 'playwright-core';
 import { PNG } from 'pngjs';
 import { describe, expect } from 'vitest';
-import { IS_FIREFOX, MOBILE, capture, launch, test } from './support/browser';
+import { IS_FIREFOX, MOBILE, capture, launch } from './support/browser';
 import { ctl } from './support/cluster';
-import { WAIT_MS, eventually } from './support/eventually';
+import { eventually } from './support/eventually';
 import * as ui from './support/pages';
+import { test } from './support/phone';
 
 describe.concurrent('linking', () => {
-  // First, so that the other tests run while it waits for a minute.
-  test('the QR code rotates when its countdown ends', async ({ newProfile }) => {
-    const { phone } = await ui.register(await newProfile());
+  // The first code lasts for a minute.
+  test('the QR code rotates when its countdown ends', { tags: 'slow' }, async ({ newProfile, sdkPhone }) => {
     const companion = await ui.openCompanion(await newProfile());
     const first = await ui.qrText(companion);
     await companion
       .getByRole('timer')
       .getByText(/^0:[0-4]/)
       .waitFor();
-    await eventually(async () => expect(await ui.qrText(companion)).not.toBe(first), 2 * WAIT_MS);
+    await companion.getByRole('timer').getByText(/^0:0/).waitFor();
+    await eventually(async () => expect(await ui.qrText(companion)).not.toBe(first));
     expect(await companion.getByRole('timer').innerText()).toMatch(/^0:([01]\d|20)$/);
-    await ui.enter(phone, ui.decodeScreenshot(await companion.screenshot()) ?? 'no QR code');
-    await ui.approve(phone, companion);
+    const request = await sdkPhone.client.scan(ui.decodeScreenshot(await companion.screenshot()) ?? 'no QR code');
+    await request.approve();
+    await ui.shows(companion, 'Signed in as');
   });
 
   test('a newcomer links a second tab with the keyboard alone', async ({ newProfile, onTestFinished }) => {
@@ -77,7 +79,7 @@ describe.concurrent('linking', () => {
   });
 
   test('links by a typed code and a match number', async ({ newProfile }) => {
-    const { phone, account } = await ui.register(await newProfile());
+    const { phone, account } = await ui.register(await newProfile(), { sendsHistory: true });
     const companion = await ui.openCompanion(await newProfile());
     await ui.button(companion, 'Type a code instead').click();
     await companion.getByLabel('Account name').fill(account);
@@ -106,21 +108,25 @@ describe.concurrent('linking', () => {
     const directory = await mkdtemp(join(tmpdir(), 'kindred-camera-'));
     onTestFinished(() => rm(directory, { recursive: true }));
     const video = join(directory, 'qr.y4m');
-    await writeFile(video, stillVideo(await companion.screenshot()));
-    const browser = await launch(['--use-fake-device-for-media-stream', `--use-file-for-fake-video-capture=${video}`]);
+    const browser = await launch([
+      '--use-fake-ui-for-media-stream',
+      '--use-fake-device-for-media-stream',
+      `--use-file-for-fake-video-capture=${video}`,
+    ]);
     onTestFinished(() => browser.close());
     const profile = await newProfile(browser);
     const { phone } = await ui.register(profile);
 
     await ui.button(phone, 'Use camera').click();
     await ui.shows(phone, /paste the text of the QR code instead/);
-    await profile.grantPermissions(['camera']);
+    // The camera works once its file exists.
+    await writeFile(video, stillVideo(await companion.screenshot()));
     await ui.button(phone, 'Use camera').click();
     await ui.approve(phone, companion);
   });
 
   test('a reload in the middle of pairing continues it', async ({ newProfile }) => {
-    const { phone } = await ui.register(await newProfile());
+    const { phone } = await ui.register(await newProfile(), { sendsHistory: true });
     const companion = await ui.openCompanion(await newProfile(), 'Laptop');
     const beforeReload = await ui.qrText(companion);
     await companion.reload();
@@ -136,6 +142,7 @@ describe.concurrent('linking', () => {
     await companion.goto('about:blank');
     await ui.button(phone, 'Approve').click();
     await ui.shows(phone, 'Did you sign in on this new device?');
+    await ui.shows(phone, 'Waiting for that device');
     await companion.goto('/');
     await ui.hasHistory(companion);
     await ui.listsDevices(phone, ["Ann's phone", 'Laptop']);

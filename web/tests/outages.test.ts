@@ -9,7 +9,7 @@ beforeEach(restartStopped);
 afterAll(killAll);
 
 test('pairing finishes although the leader is killed in the middle of it', async ({ newProfile }) => {
-  const { phone } = await ui.register(await newProfile());
+  const { phone } = await ui.register(await newProfile(), { sendsHistory: true });
   const companion = await ui.openCompanion(await newProfile(), 'Laptop');
   // The QR payload names the region that stores the ticket.
   const region = new URL(await ui.qrText(companion)).searchParams.get('g') ?? '';
@@ -24,7 +24,7 @@ test('pairing finishes although the leader is killed in the middle of it', async
 });
 
 test('a browser stays signed in while all nodes are down', async ({ newProfile }) => {
-  const { phone } = await ui.register(await newProfile());
+  const { phone } = await ui.register(await newProfile(), { sendsHistory: true });
   const companion = await ui.openCompanion(await newProfile(), 'Laptop');
   await ui.link(phone, companion);
   await ui.hasHistory(companion);
@@ -54,6 +54,8 @@ test('a browser stays signed in while all nodes are down', async ({ newProfile }
   restartStopped();
   await eventually(async () => expect(await companion.getByText('Reconnecting').count()).toBe(0));
   await ui.shows(phone, 'History skipped');
+  await ui.listsDevices(loading, ["Ann's phone", 'Laptop', 'Tablet']);
+  await capture(loading, 'skipped');
   await ui.button(phone, 'Unlink Tablet').click();
   await ui.confirm(phone, 'Unlink');
   await ui.listsDevices(companion, ["Ann's phone", 'Laptop']);
@@ -61,7 +63,7 @@ test('a browser stays signed in while all nodes are down', async ({ newProfile }
 });
 
 // Last, because it changes the cluster's nodes.
-test('"This wasn\'t me" suspends a device while its region is down', async ({ newProfile }) => {
+test('"This wasn\'t me" suspends a device while its region is down', { tags: 'slow' }, async ({ newProfile }) => {
   const { phone, account } = await ui.register(await newProfile());
   const stranger = await ui.openCompanion(await newProfile(), 'Stranger');
   await ui.link(phone, stranger);

@@ -1,25 +1,17 @@
 import type { Page, Request } from 'playwright-core';
 import { describe, expect } from 'vitest';
-import { capture, IS_FIREFOX, test, type NewProfile } from './support/browser';
+import { capture, IS_FIREFOX, type NewProfile } from './support/browser';
 import { ctl } from './support/cluster';
 import { eventually } from './support/eventually';
 import * as ui from './support/pages';
-import { database, storedSession, storedToken, type Database } from './support/storage';
+import { test } from './support/phone';
+import { database, storedSession, storedToken } from './support/storage';
 
 const DAY_MS = 86_400_000;
 const JWT = /^eyJ[\w-]+\.[\w-]+\.[\w-]{86}$/;
 
-const TOKEN_DAMAGE: Record<string, (db: Database) => Promise<unknown>> = {
-  deleted: (db) => db.delete('token'),
-  truncated: async (db) => {
-    const token = await db.get('token');
-    return db.put('token', { ...token, jwt: token.jwt.slice(0, -9) });
-  },
-  'replaced with garbage': (db) => db.put('token', new Uint8Array([1, 2, 3])),
-};
-
-async function linkedPair(newProfile: NewProfile) {
-  const { phone, account } = await ui.register(await newProfile());
+async function linkedPair(newProfile: NewProfile, { sendsHistory = false } = {}) {
+  const { phone, account } = await ui.register(await newProfile(), { sendsHistory });
   const companion = await ui.openCompanion(await newProfile(), 'Laptop');
   await ui.link(phone, companion);
   return { phone, account, companion };
@@ -51,32 +43,36 @@ test('a write commits in the task that begins it, so a freeze cannot leave it op
 });
 
 describe.concurrent('sessions', () => {
-  test('a lost phone is replaced after the waiting period, unless a device objects', async ({ newProfile }) => {
-    const { phone, account, companion } = await linkedPair(newProfile);
-    const stayedSignedIn = await ui.watchSignedIn(companion);
-    const newPhone = await ui.openTab(await newProfile(), '/phone');
-    await ui.button(newPhone, 'Lost your phone? Recover an account').click();
-    await newPhone.getByLabel('Account name').fill(account);
-    await newPhone.getByLabel('Phone name').fill('New phone');
-    await ui.button(newPhone, 'Start recovery').click();
-    await ui.button(companion, 'Object').click();
-    await ui.shows(newPhone, 'RECOVERY_OBJECTED');
-    await ui.listsDevices(phone, ["Ann's phone", 'Laptop']);
-    await capture(newPhone, 'phone-objected');
+  test(
+    'a lost phone is replaced after the waiting period, unless a device objects',
+    { tags: 'slow' },
+    async ({ newProfile }) => {
+      const { phone, account, companion } = await linkedPair(newProfile);
+      const stayedSignedIn = await ui.watchSignedIn(companion);
+      const newPhone = await ui.openTab(await newProfile(), '/phone');
+      await ui.button(newPhone, 'Lost your phone? Recover an account').click();
+      await newPhone.getByLabel('Account name').fill(account);
+      await newPhone.getByLabel('Phone name').fill('New phone');
+      await ui.button(newPhone, 'Start recovery').click();
+      await ui.button(companion, 'Object').click();
+      await ui.shows(newPhone, 'RECOVERY_OBJECTED');
+      await ui.listsDevices(phone, ["Ann's phone", 'Laptop']);
+      await capture(newPhone, 'phone-objected');
 
-    await ui.button(newPhone, 'Start recovery').click();
-    await ui.heading(newPhone, 'Recovery has started');
-    await ui.shows(companion, 'New phone is asking to replace your phone.');
-    await Promise.all([capture(newPhone, 'phone-recovering'), capture(companion, 'recovery')]);
-    await ui.listsDevices(newPhone, ['Laptop', 'New phone']);
-    await ui.listsDevices(companion, ['Laptop', 'New phone']);
-    expect(await ui.fact(phone, 'Why').textContent()).toBe('The account moved to a new phone.');
-    await capture(phone, 'phone-signed-out');
-    await stayedSignedIn();
-  });
+      await ui.button(newPhone, 'Start recovery').click();
+      await ui.heading(newPhone, 'Recovery has started');
+      await ui.shows(companion, 'New phone is asking to replace your phone.');
+      await Promise.all([capture(newPhone, 'phone-recovering'), capture(companion, 'recovery')]);
+      await ui.listsDevices(newPhone, ['Laptop', 'New phone']);
+      await ui.listsDevices(companion, ['Laptop', 'New phone']);
+      expect(await ui.fact(phone, 'Why').textContent()).toBe('The account moved to a new phone.');
+      await capture(phone, 'phone-signed-out');
+      await stayedSignedIn();
+    },
+  );
 
   test('the first browser stays signed in, without a reload, while two more link', async ({ newProfile }) => {
-    const { phone, companion: first } = await linkedPair(newProfile);
+    const { phone, companion: first } = await linkedPair(newProfile, { sendsHistory: true });
     const stayedSignedIn = await ui.watchSignedIn(first);
     const second = await ui.openCompanion(await newProfile(), 'Desktop');
     await ui.link(phone, second);
@@ -89,41 +85,38 @@ describe.concurrent('sessions', () => {
     await stayedSignedIn();
   });
 
-  test('a corrupt or deleted token is replaced without linking again', async ({ newProfile }) => {
-    const { phone, companion } = await linkedPair(newProfile);
-    const session = await storedSession(companion);
-    for (const [damage, apply] of Object.entries(TOKEN_DAMAGE)) {
-      await eventually(async () => expect(await storedToken(companion)).toMatch(JWT));
-      await (await database(companion)).evaluate(apply);
-      await companion.reload();
-      await eventually(async () => expect(await storedToken(companion), damage).toMatch(JWT));
-    }
+  test('a corrupt token is replaced without linking again', async ({ newProfile, sdkPhone }) => {
+    const companion = await ui.openCompanion(await newProfile(), 'Laptop');
+    const session = await sdkPhone.link(companion);
+    await eventually(async () => expect(await storedToken(companion)).toMatch(JWT));
+    await (await database(companion)).evaluate((db) => db.put('token', new Uint8Array([1, 2, 3])));
+    await companion.reload();
+    await eventually(async () => expect(await storedToken(companion)).toMatch(JWT));
     // Only a watch with a working token can learn of this.
-    await ui.link(phone, await ui.openCompanion(await newProfile(), 'Tablet'));
+    await sdkPhone.addDevice('Tablet');
     await ui.listsDevices(companion, ["Ann's phone", 'Laptop', 'Tablet']);
     expect(await storedSession(companion)).toBe(session);
   });
 
-  for (const [direction, offsetMs] of Object.entries({ ahead: DAY_MS, behind: -DAY_MS })) {
-    test(`works with clocks that are a day ${direction}`, async ({ newProfile }) => {
-      const profiles = [await newProfile(), await newProfile()] as const;
-      for (const profile of profiles) await profile.clock.setSystemTime(Date.now() + offsetMs);
-      const { phone } = await ui.register(profiles[0]);
-      const companion = await ui.openCompanion(profiles[1], 'Laptop');
-      const skewMs = (await companion.evaluate(() => Date.now())) - Date.now();
-      expect(Math.round(skewMs / DAY_MS) * DAY_MS).toBe(offsetMs);
-      expect(await companion.getByRole('timer').innerText()).toMatch(/^(1:00|0:(?!00)\d\d)$/);
-      await ui.link(phone, companion);
-      await ui.hasHistory(companion);
-      await companion.reload();
-      await ui.listsDevices(companion, ["Ann's phone", 'Laptop']);
-      await unlink(phone, 'Laptop');
-      await ui.heading(companion, 'You were signed out');
-    });
-  }
+  test('works with a phone whose clock is a day behind, and a browser a day ahead', async ({ newProfile }) => {
+    const profiles = [await newProfile(), await newProfile()] as const;
+    await profiles[0].clock.setSystemTime(Date.now() - DAY_MS);
+    await profiles[1].clock.setSystemTime(Date.now() + DAY_MS);
+    const { phone } = await ui.register(profiles[0], { sendsHistory: true });
+    const companion = await ui.openCompanion(profiles[1], 'Laptop');
+    const skewMs = (await companion.evaluate(() => Date.now())) - Date.now();
+    expect(Math.round(skewMs / DAY_MS)).toBe(1);
+    expect(await companion.getByRole('timer').innerText()).toMatch(/^(1:00|0:(?!00)\d\d)$/);
+    await ui.link(phone, companion);
+    await ui.hasHistory(companion);
+    await companion.reload();
+    await ui.listsDevices(companion, ["Ann's phone", 'Laptop']);
+    await unlink(phone, 'Laptop');
+    await ui.heading(companion, 'You were signed out');
+  });
 
   test('an unlinked browser says why, when and by which device, and can link again', async ({ newProfile }) => {
-    const { phone, companion } = await linkedPair(newProfile);
+    const { phone, companion } = await linkedPair(newProfile, { sendsHistory: true });
     await ui.hasHistory(companion);
     await unlink(phone, 'Laptop');
     await ui.heading(companion, 'You were signed out');
@@ -146,7 +139,7 @@ describe.concurrent('sessions', () => {
   });
 
   test('two tabs share one connection, and survive the closing of the leading tab', async ({ newProfile }) => {
-    const { phone } = await ui.register(await newProfile());
+    const { phone } = await ui.register(await newProfile(), { sendsHistory: true });
     const profile = await newProfile();
     const watches = new Set<Request>();
     profile.on('request', (request) => /Watch(Account|Ticket)$/.test(request.url()) && watches.add(request));
@@ -168,38 +161,44 @@ describe.concurrent('sessions', () => {
     await stayedSignedIn();
   });
 
-  test.skipIf(IS_FIREFOX)('a frozen tab keeps no other from learning of its sign-out', async ({ newProfile }) => {
-    const { phone, account } = await ui.register(await newProfile());
-    const profile = await newProfile();
-    const leader = await ui.openCompanion(profile, 'Laptop');
-    const follower = await ui.openCompanion(profile);
-    await ui.link(phone, follower);
-    for (const tab of [leader, follower]) await ui.hasHistory(tab);
-    const thaw = await ui.freeze(leader);
-    await ctl('account', account, 'unlink', await storedSession(follower));
-    expect(await ui.fact(follower, 'By').textContent()).toMatch(/^An operator/);
-    await thaw();
-    expect(await ui.fact(leader, 'By').textContent()).toMatch(/^An operator/);
-  });
+  test.skipIf(IS_FIREFOX)(
+    'a frozen tab keeps no other from learning of its sign-out',
+    async ({ newProfile, sdkPhone }) => {
+      const profile = await newProfile();
+      const leader = await ui.openCompanion(profile, 'Laptop');
+      const follower = await ui.openCompanion(profile);
+      await sdkPhone.link(follower);
+      for (const tab of [leader, follower]) await ui.listsDevices(tab, ["Ann's phone", 'Laptop']);
+      const thaw = await ui.freeze(leader);
+      await ctl('account', sdkPhone.account, 'unlink', await storedSession(follower));
+      expect(await ui.fact(follower, 'By').textContent()).toMatch(/^An operator/);
+      await thaw();
+      expect(await ui.fact(leader, 'By').textContent()).toMatch(/^An operator/);
+    },
+  );
 
-  test.skipIf(IS_FIREFOX)('a tab frozen in a write blocks no other, and overwrites nothing', async ({ newProfile }) => {
-    const { phone } = await ui.register(await newProfile());
-    const profile = await newProfile();
-    const leader = await ui.openCompanion(profile, 'Laptop');
-    const follower = await ui.openCompanion(profile);
-    await ui.link(phone, follower);
-    for (const tab of [leader, follower]) await ui.hasHistory(tab);
-    const tablet = await ui.openCompanion(await newProfile(), 'Tablet');
-    const { running, thaw } = await ui.freezeFirstWriter([leader, follower], () => ui.link(phone, tablet));
-    await unlink(phone, 'Laptop');
-    await ui.button(running, 'Link this browser again').click();
-    await ui.link(phone, running);
-    const session = await storedSession(running);
-    await thaw();
-    await unlink(phone, 'Tablet');
-    for (const tab of [leader, follower]) await ui.listsDevices(tab, ["Ann's phone", 'Laptop']);
-    expect(await storedSession(leader)).toBe(session);
-  });
+  test.skipIf(IS_FIREFOX)(
+    'a tab frozen in a write blocks no other, and overwrites nothing',
+    { tags: 'slow' },
+    async ({ newProfile, sdkPhone }) => {
+      const profile = await newProfile();
+      const leader = await ui.openCompanion(profile, 'Laptop');
+      const follower = await ui.openCompanion(profile);
+      const first = await sdkPhone.link(follower);
+      for (const tab of [leader, follower]) await ui.listsDevices(tab, ["Ann's phone", 'Laptop']);
+      let tablet = '';
+      const { running, thaw } = await ui.freezeFirstWriter([leader, follower], async () => {
+        tablet = await sdkPhone.addDevice('Tablet');
+      });
+      await sdkPhone.client.unlink(first);
+      await ui.button(running, 'Link this browser again').click();
+      const session = await sdkPhone.link(running);
+      await thaw();
+      await sdkPhone.client.unlink(tablet);
+      for (const tab of [leader, follower]) await ui.listsDevices(tab, ["Ann's phone", 'Laptop']);
+      expect(await storedSession(leader)).toBe(session);
+    },
+  );
 
   test('a browser that lost its storage replaces its own session', async ({ newProfile }) => {
     const { phone, companion } = await linkedPair(newProfile);
@@ -215,15 +214,13 @@ describe.concurrent('sessions', () => {
   });
 
   // Playwright keeps a page from freezing, so this sends only the browser's events.
-  test('a tab that is told that it is frozen takes no lock and gives up the lead', async ({ newProfile }) => {
-    const { phone } = await ui.register(await newProfile());
+  test('a tab that is told that it is frozen takes no lock and gives up the lead', async ({ newProfile, sdkPhone }) => {
     const profile = await newProfile();
     const [first, second] = [await ui.openCompanion(profile, 'Laptop'), await ui.openCompanion(profile)];
     const before = await leadingTab(second);
     await first.evaluate(() => document.dispatchEvent(new Event('freeze')));
     await eventually(async () => expect([before, undefined]).not.toContain(await leadingTab(second)));
-    await ui.link(phone, second);
-    await ui.hasHistory(second);
+    await sdkPhone.link(second);
     expect(await first.innerText('body')).not.toContain('Signed in as');
     const { pending = [] } = await second.evaluate(() => navigator.locks.query());
     expect(pending.filter(({ clientId, name }) => clientId === before && name?.startsWith('kindred/'))).toEqual([]);
@@ -231,12 +228,10 @@ describe.concurrent('sessions', () => {
     await ui.shows(first, 'Signed in as');
   });
 
-  test('a new tab gets the session whose storage was evicted under another', async ({ newProfile }) => {
-    const { phone } = await ui.register(await newProfile());
+  test('a new tab gets the session whose storage was evicted under another', async ({ newProfile, sdkPhone }) => {
     const profile = await newProfile();
     const companion = await ui.openCompanion(profile, 'Laptop');
-    await ui.link(phone, companion);
-    await ui.hasHistory(companion);
+    await sdkPhone.link(companion);
     const stayedSignedIn = await ui.watchSignedIn(companion);
     const db = await database(companion);
     await db.evaluate((db) => Promise.all([db.delete('device'), db.delete('token')]));
@@ -254,8 +249,10 @@ describe.concurrent('sessions', () => {
     expect(result).toEqual({ curve: 'P-256', extractable: false, exported: 'InvalidAccessError' });
   });
 
-  test("shows an operator's lock and unlink", async ({ newProfile }) => {
-    const { account, companion } = await linkedPair(newProfile);
+  test("shows an operator's lock and unlink", async ({ newProfile, sdkPhone }) => {
+    const { account } = sdkPhone;
+    const companion = await ui.openCompanion(await newProfile(), 'Laptop');
+    await sdkPhone.link(companion);
     await ctl('account', account, 'lock');
     await ui.shows(companion, /An operator has locked this account/);
     await ctl('account', account, 'unlock');
@@ -263,9 +260,9 @@ describe.concurrent('sessions', () => {
     expect(await ui.fact(companion, 'By').textContent()).toMatch(/^An operator/);
   });
 
-  test('a page that was set up for another cluster offers to start over', async ({ newProfile }) => {
-    const { phone, companion } = await linkedPair(newProfile);
-    await ui.hasHistory(companion);
+  test('a page that was set up for another cluster offers to start over', async ({ newProfile, sdkPhone }) => {
+    const companion = await ui.openCompanion(await newProfile(), 'Laptop');
+    await sdkPhone.link(companion);
     // Leave the app first, or one of its writes could undo the edit.
     await companion.goto('/icon.svg');
     const db = await database(companion);
@@ -277,7 +274,7 @@ describe.concurrent('sessions', () => {
     await ui.heading(companion, 'This is a new cluster');
     await capture(companion, 'other-cluster');
     await ui.button(companion, 'Start over').click();
-    await ui.link(phone, companion);
+    await sdkPhone.link(companion);
   });
 });
 

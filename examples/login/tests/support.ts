@@ -39,7 +39,7 @@ export async function startExample(...args: string[]): Promise<string> {
 
 function findChromium(): string {
   const directories = (process.env.PATH ?? '').split(delimiter);
-  const names = ['chromium', 'chromium-browser', 'google-chrome'];
+  const names = ['chromium-headless-shell', 'chromium', 'chromium-browser', 'google-chrome'];
   const candidates = names.flatMap((name) => directories.map((directory) => join(directory, name)));
   const path = process.env.KINDRED_CHROMIUM ?? candidates.find((path) => existsSync(path));
   if (!path) throw new Error('chromium is not on PATH: install it, or set KINDRED_CHROMIUM to its path');

@@ -9,6 +9,8 @@ import { test as base, expect } from 'vitest';
 import { cluster } from './cluster';
 import { WAIT_MS } from './eventually';
 
+/** The headless shell opens a profile for a fraction of the CPU time, because it has no window to draw. */
+const CHROMIUM_NAMES = ['chromium-headless-shell', 'chromium', 'chromium-browser', 'google-chrome'];
 const OFFLINE_FLAGS = ['--disable-gpu', '--disable-quic', '--disable-background-networking', '--disable-sync'];
 export const DESKTOP = { width: 1100, height: 720 };
 export const MOBILE = { width: 390, height: 720 };
@@ -35,7 +37,7 @@ export function launch(flags: string[] = []): Promise<Browser> {
     const firefoxUserPrefs = { 'ui.useOverlayScrollbars': 1 };
     return firefox.launch({ channel: 'moz-firefox', executablePath, firefoxUserPrefs });
   }
-  const executablePath = findProgram('KINDRED_CHROMIUM', ['chromium', 'chromium-browser', 'google-chrome']);
+  const executablePath = findProgram('KINDRED_CHROMIUM', CHROMIUM_NAMES);
   return chromium.launch({ executablePath, args: [...OFFLINE_FLAGS, ...flags] });
 }
 
@@ -49,7 +51,7 @@ export const test = base.extend<{ browser: Browser; newProfile: NewProfile }>({
       await use(browser);
       await browser.close();
     },
-    { scope: 'file' },
+    { scope: 'worker' },
   ],
   newProfile: async ({ browser: shared, task }, use) => {
     const profiles: BrowserContext[] = [];
@@ -122,7 +124,9 @@ export async function review(page: Page, name: string): Promise<void> {
   for (const colorScheme of ['dark', 'light'] as const) {
     await page.emulateMedia({ colorScheme });
     const only = colorScheme === 'dark' ? { runOnly: ['color-contrast'] } : {};
-    const { violations } = await page.evaluate<axe.AxeResults>(`axe.run(${JSON.stringify(only)})`);
+    // Describing and transferring the checks that passed would take longer than making them.
+    const options = JSON.stringify({ ...only, resultTypes: ['violations'] });
+    const violations = await page.evaluate<axe.Result[]>(`axe.run(${options}).then((all) => all.violations)`);
     expect(violations.map(({ id, nodes }) => [id, ...nodes.map(({ html }) => html)])).toEqual([]);
   }
 }

@@ -24,8 +24,12 @@ export async function openTab(profile: BrowserContext, path: '/' | '/phone'): Pr
   return page;
 }
 
-/** A phone with a new account. */
-export async function register(profile: BrowserContext): Promise<{ phone: Page; account: string }> {
+/** A phone with a new account. A transfer costs more than the rest of a link, so it sends history only if asked. */
+export async function register(
+  profile: BrowserContext,
+  { sendsHistory = false } = {},
+): Promise<{ phone: Page; account: string }> {
+  if (!sendsHistory) await profile.addInitScript(hideHistoryKeys);
   const phone = await openTab(profile, '/phone');
   const account = `ann-${randomUUID().slice(0, 8)}`;
   await phone.getByLabel('Account name').fill(account);
@@ -33,6 +37,13 @@ export async function register(profile: BrowserContext): Promise<{ phone: Page; 
   await button(phone, 'Create account').click();
   await heading(phone, 'Link a device');
   return { phone, account };
+}
+
+/** The phone reads an empty key offer from the relay. A route would slow down all other requests of the page. */
+function hideHistoryKeys(): void {
+  const original = fetch;
+  window.fetch = async (input, init) =>
+    String(input).startsWith('/dev/relay/offer-') ? new Response('') : original(input, init);
 }
 
 /** A companion that shows a QR code. */
