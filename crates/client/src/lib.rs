@@ -50,10 +50,12 @@ pub mod tokens;
 mod transport;
 pub mod watch;
 
+use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use futures::future::{BoxFuture, FutureExt as _, TryFutureExt as _};
 use kindred_core::env::Env;
 use kindred_wire::app::App;
 use kindred_wire::calls::{RpcChannel, calls};
@@ -92,6 +94,8 @@ pub use {chain::Broken, device::Member};
 const RESIGNS_MAX: u32 = 2;
 
 type RpcResult<Rep> = Result<Response<Rep>, Status>;
+type AnyReply = Box<dyn Any + Send>;
+type Attempt<'a> = dyn Fn(usize, RpcChannel) -> BoxFuture<'a, Result<AnyReply, Status>> + Sync + 'a;
 
 /// Why a call failed.
 #[derive(Debug, thiserror::Error)]
@@ -274,39 +278,50 @@ impl Client {
     }
 
     /// Sends a request, retrying until success, a non-retryable error or the last attempt.
-    async fn call<Req: Clone, Rep, F: Future<Output = RpcResult<Rep>>>(
+    async fn call<Req: Clone + Sync, Rep: Any + Send, F: Future<Output = RpcResult<Rep>> + Send>(
         &self,
         request: Req,
-        call: impl Fn(RpcChannel, Req) -> F,
+        call: impl Fn(RpcChannel, Req) -> F + Sync,
     ) -> Result<Rep, Error> {
         self.call_with_metadata(request, &call).await.map(Response::into_inner)
     }
 
     /// Like [`Self::call`] for a signed request. Fetches a nonce if the signers lack one. If the cluster asks for
     /// a new nonce, signs again under the same request id. Stores the nonce from the reply for the next call.
-    async fn signed<Req: Clone, Rep, F: Future<Output = RpcResult<Rep>>>(
+    async fn signed<Req: Clone + Sync, Rep: Any + Send, F: Future<Output = RpcResult<Rep>> + Send>(
         &self,
         signers: &[SigningContext<'_>],
         sign: impl Fn() -> Req,
-        call: impl Fn(RpcChannel, Req) -> F,
+        call: impl Fn(RpcChannel, Req) -> F + Sync,
     ) -> Result<Rep, Error> {
         self.prepare_nonce(signers).await;
         signed(signers, || self.call_with_metadata(sign(), &call)).await
     }
 
-    async fn call_with_metadata<Req: Clone, Rep, F: Future<Output = RpcResult<Rep>>>(
+    async fn call_with_metadata<Req: Clone + Sync, Rep: Any + Send, F: Future<Output = RpcResult<Rep>> + Send>(
         &self,
         request: Req,
-        call: &impl Fn(RpcChannel, Req) -> F,
+        call: &(impl Fn(RpcChannel, Req) -> F + Sync),
     ) -> Result<Response<Rep>, Error> {
         self.call_with_retries(|_, channel| call(channel, request.clone())).await
     }
 
-    /// The retry loop. `attempt` receives the node's index and channel.
-    async fn call_with_retries<Rep, F: Future<Output = RpcResult<Rep>>>(
+    /// Repeats `attempt`, which receives the node's index and channel.
+    async fn call_with_retries<Rep: Any + Send, F: Future<Output = RpcResult<Rep>> + Send>(
         &self,
-        attempt: impl Fn(usize, RpcChannel) -> F,
+        attempt: impl Fn(usize, RpcChannel) -> F + Sync,
     ) -> Result<Response<Rep>, Error> {
+        let erased = |node, channel| attempt(node, channel).map_ok(|reply| Box::new(reply) as AnyReply).boxed();
+        let reply = self.boxed_retry_loop(&erased).await?;
+        Ok(*reply.downcast().unwrap_or_else(|_| unreachable!("the loop returns the reply of an attempt")))
+    }
+
+    /// Without the boxes, every crate would compile the loop again for each method that it calls.
+    fn boxed_retry_loop<'a>(&'a self, attempt: &'a Attempt<'a>) -> BoxFuture<'a, Result<AnyReply, Error>> {
+        self.retry_loop(attempt).boxed()
+    }
+
+    async fn retry_loop<'a>(&'a self, attempt: &'a Attempt<'a>) -> Result<AnyReply, Error> {
         let started = tokio::time::Instant::now();
         let time_left = || self.call_timeout.map_or(Duration::MAX, |limit| limit.saturating_sub(started.elapsed()));
         let mut attempts = 0;

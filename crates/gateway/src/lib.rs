@@ -29,11 +29,13 @@ mod summary;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use kindred_core::env::Env;
 pub use kindred_http::Ending;
 use kindred_wire::net::Net;
 use tokio::net::TcpListener;
 use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 
 pub use self::auth::jwks::JwksSource;
 pub use self::auth::owner::IdentityProvider;
@@ -99,6 +101,21 @@ impl PublicGateway {
     /// Serves until `shutdown` completes, then closes the connections over a few seconds and lets requests finish.
     /// Requests that are neither gRPC nor for `/status` go to `routes`, under the same limits and origin rule.
     pub async fn serve(self, listener: TcpListener, routes: axum::Router, shutdown: impl Future<Output = ()>) {
+        let stop = CancellationToken::new();
+        let mut serving = self.boxed_run(listener, routes, stop.clone());
+        tokio::select! {
+            () = &mut serving => return,
+            () = shutdown => stop.cancel(),
+        }
+        serving.await;
+    }
+
+    /// Boxed, so that the server is compiled once, in this crate, and not for each caller.
+    fn boxed_run(self, listener: TcpListener, routes: axum::Router, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(self.run(listener, routes, stop))
+    }
+
+    async fn run(self, listener: TcpListener, routes: axum::Router, stop: CancellationToken) {
         let state = &self.0;
         let reload_tls = async {
             if let Some(tls) = &state.tls {
@@ -112,7 +129,7 @@ impl PublicGateway {
         };
         let reload = futures::future::join(reload_tls, reload_geo_database);
         tokio::select! {
-            () = server::run(state.clone(), listener, routes, shutdown) => {}
+            () = server::run(state.clone(), listener, routes, stop.cancelled()) => {}
             _ = futures::future::join3(state.cluster.check_health(), state.owners.refresh_keys(), reload) => {}
         }
     }

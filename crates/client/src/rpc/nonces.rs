@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use kindred_wire::convert::raw;
 use kindred_wire::pb::session::v1::GetNonceRequest;
 use kindred_wire::pb::session::v1::get_nonce_request::Subject;
@@ -29,7 +30,12 @@ impl Client {
 
     /// Gives the signers a nonce unless they all have a recent one. A failure is ignored, because the signed call then
     /// gets a nonce with NONCE_STALE, or meets the same failure and handles it.
-    pub(crate) async fn prepare_nonce(&self, signers: &[SigningContext<'_>]) {
+    pub(crate) fn prepare_nonce<'a>(&'a self, signers: &'a [SigningContext<'_>]) -> BoxFuture<'a, ()> {
+        // Boxed, so that it is not compiled into every signed call.
+        Box::pin(self.fetch_missing_nonce(signers))
+    }
+
+    async fn fetch_missing_nonce(&self, signers: &[SigningContext<'_>]) {
         let Some(signer) = signers.iter().find(|signer| !signer.has_recent_nonce()) else { return };
         let is_unsupported = self.nonces_unsupported_at.lock().is_some_and(|at| at.elapsed() < UNSUPPORTED_FOR);
         if !self.requests_nonces || is_unsupported {
