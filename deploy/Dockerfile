@@ -23,9 +23,11 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,targe
 FROM build AS build-tools
 ARG KINDRED_COMMIT=
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/target \
-    cargo build --release --locked -p kindred --bin kindred-bench --bin kindred-chaos --bin kindred-demo \
+    cargo build --release --locked -p kindred --bin kindred-tools \
     && cargo build --release --locked -p kindred-simulations --bin sim \
-    && cd /target/release && install --strip -t /out kindred-bench kindred-chaos kindred-demo sim
+    && install --strip -t /out /target/release/sim \
+    && install --strip /target/release/kindred-tools /out/kindred-bench \
+    && ln /out/kindred-bench /out/kindred-chaos && ln /out/kindred-bench /out/kindred-demo
 
 # `kindred chaos` needs a shell, and `kindred chaos regions` also needs `ip` and root.
 FROM $TOOLS_BASE AS tools

@@ -1,8 +1,7 @@
 //! The program behind `kindred bench`.
 
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+mod launcher;
 
 fn main() -> std::process::ExitCode {
-    kindred_bench::main()
+    launcher::exec("kindred-bench")
 }

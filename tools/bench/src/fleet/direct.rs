@@ -43,6 +43,8 @@ pub(super) async fn saturation(
 /// Runs `kindred bench overload` as a child process, because it confines its process to some of the processors.
 pub(super) async fn storm(args: &Args, local: &ClusterArgs, name: &str, round: &mut Round) -> anyhow::Result<()> {
     let mut command = tokio::process::Command::new(std::env::current_exe()?);
+    // The executable holds all tools, and its name selects one.
+    command.arg0("kindred-bench");
     command.args(["overload", "--admission=on", "--output=json", "--server"]).arg(local.binary()?);
     command.args([format!("--seconds={}", args.seconds), format!("--phase={}", args.seconds)]);
     command.args([format!("--round={}", local.batch_size()), format!("--log={}", local.log)]);
