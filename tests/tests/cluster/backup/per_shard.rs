@@ -131,13 +131,7 @@ async fn node_that_joined_without_its_share_finishes_the_restore() {
             json!([{ "name": name, "cluster": id, "incarnation": 16, "nodes": 2, "finished": 1 }])
         );
         cluster.nodes.iter_mut().for_each(|node| node.spawn().unwrap());
-        wait_for("the restored shards to have three voters", async || {
-            let replicas = cluster.nodes[early].status().await?;
-            let has_joined = replicas.get(&metadata).is_some_and(|replica| !replica.voters.is_empty())
-                && replicas.values().all(|replica| matches!(replica.voters.len(), 0 | 3));
-            if has_joined { Ok(()) } else { Err(format!("{replicas:?}")) }
-        })
-        .await;
+        wait_for_three_voters(&cluster, early).await;
         cluster.nodes[late].kill();
         assert_refused(&backups.restore(&cluster.nodes[late].config(), &args), 3, "without its share");
 
@@ -151,6 +145,28 @@ async fn node_that_joined_without_its_share_finishes_the_restore() {
             account.assert_valid(&cluster, &[2]).await;
             account.link(&users, &cluster, &[0], &[1]).await;
         }
+    })
+    .await;
+}
+
+/// Waits until the shards that this node has restored survive the loss of any voter.
+async fn wait_for_three_voters(cluster: &Cluster, restored: usize) {
+    let metadata = cluster.shard_map().directory[0].0;
+    let joined = async |node: usize| {
+        let mut replicas = cluster.nodes[node].status().await?;
+        replicas.retain(|_, replica| !replica.voters.is_empty());
+        let has_joined = replicas.contains_key(&metadata) && replicas.values().all(|it| it.voters.len() == 3);
+        if has_joined { Ok(replicas) } else { Err(format!("{replicas:?}")) }
+    };
+    for node in 0..REGIONS.len() {
+        wait_for("the restored shards to have three voters", async || joined(node).await).await;
+    }
+    // A joint configuration also lists three voters, but still needs both old ones. The change takes two entries.
+    let before = joined(restored).await.unwrap();
+    wait_for("the joint configurations to end", async || {
+        let now = joined(restored).await?;
+        let has_ended = before.iter().all(|(shard, replica)| now[shard].applied_index >= replica.applied_index + 2);
+        if has_ended { Ok(()) } else { Err(format!("{now:?}")) }
     })
     .await;
 }
