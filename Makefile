@@ -8,9 +8,11 @@ SHELL := /bin/bash
 # Outside the checkout, so that several clones share the compiled dependencies.
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/kindred/target
 
+export RUSTC_WORKSPACE_WRAPPER ?= $(CURDIR)/scripts/rustc-wrapper
+
 # Setup runs while this file is read, because the variables below depend on its results.
 ifneq ($(filter-out help,$(MAKECMDGOALS)),)
-SETUP := $(if $(filter test test-affected test-timed test-deploy test-web test-backend test-android test-conformance conformance example check check-python check-web web region-loss upgrade-test kubernetes-test dist image-test,$(MAKECMDGOALS)),tests)
+SETUP := $(if $(filter test test-% %-test check check-% conformance example web dist,$(MAKECMDGOALS)),tests)
 ifneq ($(shell scripts/setup $(SETUP) >&2 && echo ok),ok)
 $(error scripts/setup failed)
 endif
@@ -34,15 +36,18 @@ SIM := $(DEBUG_DIR)/sim
 LINTED_SCRIPTS := scripts/build-previous scripts/check-protos scripts/write-fixtures \
 	scripts/dist scripts/package scripts/release scripts/rocksdb scripts/tool scripts/fuzz deploy/runbook/recover \
 	scripts/local-kubernetes scripts/version scripts/image scripts/sim scripts/run-suites scripts/affected \
-	scripts/sim-coverage scripts/python-package scripts/android tests/conformance/run
+	scripts/sim-coverage scripts/python-package scripts/android scripts/check-web scripts/rustc-wrapper \
+	tests/conformance/run .ci/run
 # With kindred-tests among the packages, dependencies get the same features as in a build of the whole workspace.
 SHARED := --package kindred --package kindred-tests
 NEXTEST = "$$(scripts/tool cargo-nextest)" nextest run
-LINTED_PYTHON := $(wildcard tests/backend tests/deploy tests/image tests/kubernetes)
+LINTED_PYTHON := $(wildcard tests/backend tests/deploy tests/image tests/kubernetes) scripts/check-rust-api
 NPM_PACKAGES := sdk/node_modules/.package-lock.json web/node_modules/.package-lock.json \
 	examples/login/node_modules/.package-lock.json
 # The releases with which every later commit stays compatible, as VERSION=COMMIT.
-RELEASES := 0.1.0=f484e6e 0.2.0=4275f00d
+RELEASES := 0.1.0=f484e6e 0.2.0=4275f00d 0.3.0=6d76876b
+SLOW_SUITES := $(shell awk '/^[a-z]/ { print $$1 }' tests/slow-suites.txt)
+RELEASE_SUITES := upgrade-test kubernetes-test test-firefox package dist image-test sim-mutants
 BENCH_RESULTS := bench-results
 RUNS ?= 20
 KILLS ?= 1000
@@ -50,25 +55,24 @@ LOSSES ?= 20
 SEED ?= 1
 ROUNDS ?= 3
 FUZZ_ROUNDS ?= 50
-FUZZ_SECONDS ?= 60
 SEEDS ?= 1..10000
 NETWORK ?= messages
 SCENARIO ?= default
 
-.PHONY: help setup env demo example kindred programs build release dist image-tools image-test package test test-crate test-deploy test-web \
-	test-backend test-affected test-firefox test-pure test-timed test-docs sim-quick sim-scenarios sim-coverage \
-	check check-dependencies check-python check-web web references kubernetes-test \
-	tidy fix fuzz fuzz-guided demo-soak kill-loops region-loss upgrade-test sim-smoke sim-sweep sim-mutants mutants-core bench bench-compare \
-	bench-fleet bench-scale scale-test event-loss android conformance test-android test-conformance check-android
+.PHONY: $(shell grep -oE '^[a-z-]+:' Makefile | tr -d :)
+
+example conformance test-android test-backend test-conformance test-deploy test-example test-firefox test-sdk \
+	test-waits test-web: export KINDRED_BIN := $(KINDRED)
 
 help: ## list the targets
-	@grep -hE '^[a-z-]+:.*## ' Makefile | sed -E 's/^([a-z-]+):.*## /  make \1\t/' | expand -t 22
+	@grep -hE '^[a-z-]+:.*## ' Makefile | sed -E 's/^([a-z-]+):.*## /  make \1\t/' | expand -t 27
 
 setup: ## install the build dependencies
 	@:
 
 env: ## print the environment for running cargo and the built programs directly: eval "$(make env)"
-	@for name in CARGO_TARGET_DIR ROCKSDB_LIB_DIR ROCKSDB_STATIC LIBCLANG_PATH BINDGEN_EXTRA_CLANG_ARGS; do \
+	@for name in CARGO_TARGET_DIR RUSTC_WORKSPACE_WRAPPER ROCKSDB_LIB_DIR ROCKSDB_STATIC LIBCLANG_PATH \
+		BINDGEN_EXTRA_CLANG_ARGS; do \
 		[ -z "$${!name:-}" ] || printf 'export %s=%q\n' "$$name" "$${!name}"; \
 	done
 	@printf 'export PATH=%q:"$$PATH"\n' "$(DEBUG_DIR)"
@@ -76,7 +80,6 @@ env: ## print the environment for running cargo and the built programs directly:
 demo: programs ## link devices on a local three-node cluster while nodes are killed
 	@"$(KINDRED)" demo
 
-example: export KINDRED_BIN := $(KINDRED)
 example: kindred $(NPM_PACKAGES) ## run an app with a login, an API, a WebSocket and webhooks
 	@npm --prefix examples/login start
 
@@ -86,8 +89,11 @@ kindred: ## build only the kindred binary
 programs: ## build kindred and its demo, chaos and bench tools
 	@cargo build $(SHARED) --bins
 
+sim: ## build only the simulator
+	@cargo build $(SHARED) --package kindred-simulations --bin sim
+
 build: ## build all programs, including the simulator, and all tests
-	@cargo build --workspace --all-targets
+	@cargo build --workspace --bins --tests --examples
 
 release: ## build all programs optimized and self-contained
 	@scripts/release
@@ -111,10 +117,17 @@ package: ## package kindred-client and its dependencies, and build its examples 
 	@scripts/package
 
 # Backtraces would push the failure messages out of a CI log.
-test: export RUST_BACKTRACE := 0
-test: build $(NPM_PACKAGES) ## run the lints, all tests and the simulation smoke test; prints what failed last
+test test-slow test-release: export RUST_BACKTRACE := 0
+test: build $(NPM_PACKAGES) ## run the lints, and the tests that need only Rust, Node.js, Python and a browser
 	@scripts/tool cargo-nextest >/dev/null
-	@scripts/run-suites "test-timed test-android test-conformance" "test-web test-backend" "nice test-pure sim-smoke test-deploy test-docs check"
+	@scripts/run-suites "test-timed" "test-web test-example" "test-sdk test-conformance test-backend" \
+		"nice test-pure" "nice test-docs check"
+
+test-slow: build $(NPM_PACKAGES) ## run the slow suites and those with special toolchains (SLOW_SUITES=names); needs root
+	@scripts/run-suites "$(SLOW_SUITES)"
+
+test-release: build $(NPM_PACKAGES) ## run every suite that a release needs, except those that have passed; needs root
+	@scripts/run-suites --resume "test $(SLOW_SUITES) $(RELEASE_SUITES)"
 
 test-affected: ## run the nearest tests of what changed since BASE (origin/main, or main)
 	@targets=$$(scripts/affected $(BASE)) && echo "make $$targets" && $(MAKE) --no-print-directory $$targets
@@ -124,6 +137,14 @@ test-pure: build ## run the Rust tests that only compute
 
 test-timed: build ## run the Rust tests with sockets, disks or real processes
 	@$(NEXTEST) --workspace --profile timed
+
+test-system: build ## run the Rust tests with NGINX, S3, strace or namespaces; needs root
+	@scripts/setup system
+	@$(NEXTEST) --workspace --profile system
+
+test-tools: build ## run short versions of every benchmark and chaos run; needs root
+	@scripts/setup system
+	@$(NEXTEST) --workspace --profile tools
 
 test-docs: build ## run the examples in Rust documentation
 	@cargo test --quiet $(SHARED) --package kindred-client --doc
@@ -141,47 +162,56 @@ crate-%:
 	@$(NEXTEST) $(SHARED) --package kindred-$* --lib $(addprefix --test ,$(call test_targets,$*)) \
 		-E 'package(kindred-$*)' --no-tests pass $(FILTER)
 
-test-deploy: export KINDRED_BIN := $(KINDRED)
 test-deploy: build ## lint, render and validate the Helm chart and the kustomize base, and test the alert rules
 	@"$$(scripts/tool python)" -m pytest --quiet -p no:cacheprovider tests/deploy
 
-test-web: export KINDRED_BIN := $(KINDRED)
-test-web: build $(NPM_PACKAGES) ## test the SDK in Node, and the demo app in Chromium
+test-sdk: build $(NPM_PACKAGES) ## test the SDK in Node
 	@npm --prefix sdk test
+
+test-web: build $(NPM_PACKAGES) ## test the demo app in Chromium
 	@npm --prefix web test
 
-test-backend: export KINDRED_BIN := $(KINDRED)
-test-backend: build $(NPM_PACKAGES) ## test the backend API against its OpenAPI description, the Python package and the example
-	@"$$(scripts/tool python)" -m pytest --quiet -p no:cacheprovider tests/backend
-	@scripts/python-package test
+test-example: build $(NPM_PACKAGES) ## test the example app in Chromium
 	@npm --prefix examples/login test
 
-test-android: export KINDRED_BIN := $(KINDRED)
-test-android: build ## test the Android library on the JVM, and its README in an empty project
+test-waits: build $(NPM_PACKAGES) ## run the tests of the SDK and the demo app that wait for an expiry or an outage
+	@npm --prefix sdk run test:slow & sdk=$$!; \
+		web=0; npm --prefix web run test:slow || web=$$?; \
+		wait $$sdk && exit $$web
+
+test-backend: build $(NPM_PACKAGES) ## test the backend API against its OpenAPI description, and the Python package
+	@"$$(scripts/tool python)" -m pytest --quiet -p no:cacheprovider tests/backend
+	@scripts/python-package test
+
+test-android: build $(NPM_PACKAGES) check-android ## test the Android library on the JVM: alone, for conformance and with a browser
 	@scripts/android test
+	@tests/conformance/run --adapter android
+	@npm --prefix web run test:android
 
-test-conformance: export KINDRED_BIN := $(KINDRED)
-test-conformance: build $(NPM_PACKAGES) ## test the conformance suite, and run it on the SDK and the Android library
+test-conformance: build $(NPM_PACKAGES) ## test the conformance suite, and run it on the SDK
 	@npm --prefix tests/conformance test
-	@tests/conformance/run
+	@tests/conformance/run --adapter typescript
 
-conformance: export KINDRED_BIN := $(KINDRED)
 conformance: kindred sdk/node_modules/.package-lock.json ## run the conformance suite on a client (ADAPTER='command')
 	@tests/conformance/run $${ADAPTER:+--adapter "$$ADAPTER"}
 
-test-firefox: export KINDRED_BIN := $(KINDRED)
 test-firefox: build $(NPM_PACKAGES) ## test the demo app in Firefox
 	@scripts/setup firefox
 	@KINDRED_BROWSER=firefox npm --prefix web test
+	@KINDRED_BROWSER=firefox npm --prefix web run test:slow
 
-check: tidy check-dependencies check-python check-web check-android ## run all formatters and linters, and buf breaking, without changing files
+check: check-python check-web ## run the formatters and linters, and buf breaking, without changing files
 	@cargo fmt --all --check
-	@cargo clippy --workspace --all-targets --features kindred-fuzz/libfuzzer -- -D warnings
-	@# Alone, so that it does not inherit features from the rest of the workspace.
-	@cargo check --package kindred-client
+	@cargo clippy --workspace --all-targets -- -D warnings
 	@shellcheck $(LINTED_SCRIPTS)
 	@scripts/check-protos
 	@scripts/version check
+
+check-api: ## check that kindred-client builds alone, and keeps the API of the last release
+	@cargo check --package kindred-client
+	@scripts/check-rust-api $(lastword $(subst =, ,$(RELEASES)))
+
+check-workflows: ## run actionlint
 	@"$$(scripts/tool actionlint)" .github/workflows/*.yml
 
 check-dependencies: ## check the licenses, bans and sources of all crates against deny.toml
@@ -190,14 +220,12 @@ check-dependencies: ## check the licenses, bans and sources of all crates agains
 check-python: ## run ruff and mypy
 	@"$$(scripts/tool ruff)" format --no-cache --check --quiet --config tests/ruff.toml $(LINTED_PYTHON)
 	@"$$(scripts/tool ruff)" check --no-cache --quiet --config tests/ruff.toml $(LINTED_PYTHON)
-	@"$$(scripts/tool mypy)" --strict --cache-dir /dev/null tests/kubernetes tests/image
+	@"$$(scripts/tool mypy)" --strict --cache-dir "$(CARGO_TARGET_DIR)/mypy" tests/kubernetes tests/image \
+		scripts/check-rust-api
 	@scripts/python-package check
 
 check-web: $(NPM_PACKAGES) ## run ESLint and tsc, and check that the generated code and the app's bundle are current
-	@npm --prefix sdk run check
-	@npm --prefix web run check
-	@npm --prefix examples/login run check
-	@npm --prefix tests/conformance run check
+	@scripts/check-web
 
 check-android: ## run ktlint
 	@scripts/android check
@@ -228,6 +256,7 @@ kill-loops: programs ## kill KILLS (1000) processes under load, from SEED (1); r
 		| tee histories/kill-loops.json
 
 region-loss: programs ## take down one of three distant regions LOSSES (20) times; needs root; results go to histories/
+	@scripts/setup system
 	@mkdir -p histories
 	@"$(KINDRED)" chaos regions --losses "$(LOSSES)" --history histories/region-loss.jsonl --output json \
 		| tee histories/region-loss.json
@@ -239,8 +268,7 @@ scale-test: programs ## grow a cluster from 3 to 9 nodes and back under load (SC
 event-loss: programs ## link 10,000 devices under kills and a webhook outage, and check that no event is lost
 	@"$(KINDRED)" chaos events --seed "$(SEED)"
 
-upgrade-test: ## upgrade a cluster from each of RELEASES under load, roll back, upgrade again and finalize
-	@cargo build $(SHARED) --bin kindred --bin kindred-chaos
+upgrade-test: programs ## upgrade a cluster from each of RELEASES under load, roll back, upgrade again and finalize
 	@mkdir -p histories
 	@for release in $(RELEASES); do \
 		previous=$$(scripts/build-previous "$${release#*=}"); \
@@ -249,16 +277,14 @@ upgrade-test: ## upgrade a cluster from each of RELEASES under load, roll back, 
 			--history "histories/upgrade-from-$${release%=*}.jsonl"; \
 	done
 
-kubernetes-test: ## run the Kubernetes guides on a real local cluster, under load; needs root (KUBERNETES=--help)
-	@cargo build $(SHARED) --bin kindred --bin kindred-chaos
+kubernetes-test: programs ## run the Kubernetes guides on a real local cluster, under load; needs root (KUBERNETES=--help)
+	@scripts/setup system
 	@python3 tests/kubernetes/run.py $(KUBERNETES)
 
-sim-quick: ## run four seeds with light load
-	@# With a test among the targets, dependencies get the same features as in `make build`.
-	@cargo build --workspace --bin sim --test tidy
+sim-quick: sim ## run four seeds with light load
 	@"$(SIM)" sweep sparse --seeds 1..4 --gates none --minimise 0 | tail -n 12
 
-sim-smoke: build ## check that simulations are deterministic, then run 20 seeds
+sim-smoke: sim ## check that simulations are deterministic, then run 20 seeds
 	@"$(SIM)" twice --seeds 1..2 --network messages
 	@"$(SIM)" twice --seeds 1..1 --network tonic
 	@"$(SIM)" twice crash --seeds 1..1 --network tonic
@@ -283,8 +309,8 @@ fuzz: ## fuzz every decoder with FUZZ_ROUNDS (50) times the inputs of `make test
 	@echo "FUZZ_ROUNDS=$(FUZZ_ROUNDS) FUZZ_SEED=$(FUZZ_SEED) make fuzz repeats this run"
 	@cargo test --workspace --quiet --no-fail-fast --tests -- fuzz
 
-fuzz-guided: ## run cargo fuzz for FUZZ_SECONDS (60) on each of FUZZ_TARGETS (all six)
-	@scripts/fuzz "$(FUZZ_SECONDS)" $(FUZZ_TARGETS)
+fuzz-guided: ## like fuzz, with coverage guidance and a build of its own (FUZZ_CRATES=names)
+	@scripts/fuzz "$(FUZZ_ROUNDS)" $(FUZZ_CRATES)
 
 bench: release ## measure throughput and latency of links, validations, pairings and watches (BENCH=flags)
 	@"$(RELEASE_DIR)/kindred" bench $(BENCH)
@@ -303,6 +329,3 @@ bench-fleet: release ## measure connected devices behind the gateway, beside etc
 bench-scale: release ## measure costs on 3, 6 and 9 nodes and at ten times the accounts; results go to bench-results/ (SCALE=flags)
 	@mkdir -p $(BENCH_RESULTS)
 	@"$(RELEASE_DIR)/kindred" bench scale --save $(BENCH_RESULTS)/scale.json --report $(BENCH_RESULTS)/scale.md $(SCALE)
-
-mutants-core: ## run cargo-mutants on the core crate (CORE="--shard 0/8")
-	@scripts/mutants-core $(CORE)

@@ -34,7 +34,9 @@ pub const WAIT_TIMEOUT: Duration = Duration::from_secs(45);
 /// Lets a timing-sensitive test run alone by taking the write lock. `run_test` holds the read lock, so do not nest it.
 pub static MACHINE_LOCK: RwLock<()> = RwLock::const_new(());
 
-const POLL_INTERVAL: Duration = Duration::from_millis(25);
+/// Most checks start a process or a TLS connection, so they become less frequent during a wait.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(25);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(200);
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(150);
 
@@ -64,6 +66,7 @@ pub async fn eventually<T>(
 ) -> anyhow::Result<T> {
     let deadline = Instant::now() + timeout;
     let mut last_error = "the check did not return".to_owned();
+    let mut interval = POLL_INTERVAL_MIN;
     loop {
         // The deadline usually cuts off the last attempt, which says nothing about the cause.
         match timeout_at(deadline, check()).await {
@@ -74,7 +77,8 @@ pub async fn eventually<T>(
         if Instant::now() >= deadline {
             bail!("waited {} s for {what}: {last_error}", timeout.as_secs());
         }
-        sleep(POLL_INTERVAL).await;
+        sleep(interval).await;
+        interval = POLL_INTERVAL_MAX.min(interval + POLL_INTERVAL_MIN);
     }
 }
 

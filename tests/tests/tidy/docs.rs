@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use regex::Regex;
+use regex_lite::Regex;
 
 use crate::{assert_no_problems, files, root};
 

@@ -5,6 +5,7 @@ mod docs;
 mod layers;
 mod model;
 mod protos;
+mod suites;
 mod types;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -98,16 +99,17 @@ fn the_server_build_has_no_benchmark_or_test_dependencies() {
 }
 
 #[test]
-fn make_demo_compiles_no_crate_with_other_features_than_make_test() {
+fn make_demo_and_make_sim_compile_no_crate_with_other_features_than_make_test() {
     let units = |selection: &str| {
         // Without a target, a crate that build scripts also use shows the dependencies of only one of its two builds.
         let tree = cargo(&format!("tree --offline --target host-tuple --prefix none --format {{p}}:{{f}} {selection}"));
         tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect::<BTreeSet<_>>()
     };
-    let demo = units("--package kindred --package kindred-tests --edges normal,build");
-    assert_no_problems(
-        demo.difference(&units("--workspace")).map(|unit| format!("only in make demo: {unit}")).collect(),
-    );
+    let all = units("--workspace");
+    for extra in ["", " --package kindred-simulations"] {
+        let part = units(&format!("--package kindred --package kindred-tests --edges normal,build{extra}"));
+        assert_no_problems(part.difference(&all).map(|unit| format!("not in make test: {unit}")).collect());
+    }
 }
 
 #[test]

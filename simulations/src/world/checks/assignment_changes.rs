@@ -100,7 +100,8 @@ impl World {
         };
         let moved = before.iter().filter(|(shard, previous)| tally(previous.nodes()) != tally(after[shard].nodes()));
         let mut moved = moved.peekable();
-        let (from, to) = (squares(before), squares(after));
+        let from = squares(before);
+        let to = squares(after);
         let is_healthy = self.calm_for(Duration::ZERO) > KNOWN_WITHIN;
         (is_healthy && to >= from && moved.peek().is_some() && moved.all(is_balancing))
             .then(|| format!("and the sums of squared replica counts from {from:?} to {to:?}"))

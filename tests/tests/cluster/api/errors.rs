@@ -20,7 +20,7 @@ use kindred_wire::pb::session::v1::session_client::SessionClient;
 use kindred_wire::pb::{account::v1 as account, pairing::v1 as pairing, session::v1 as session};
 use kindred_wire::reason::Reason;
 use kindred_wire::status::metadata;
-use regex::Regex;
+use regex_lite::Regex;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 use tonic_health::pb::health_check_response::ServingStatus;

@@ -52,7 +52,7 @@ impl Nginx {
         let installed = ["/usr/sbin/nginx", &fetched].into_iter().find(|path| Path::new(path).exists());
         let mut command = std::process::Command::new(installed.unwrap_or("nginx"));
         command.args(["-e", "stderr", "-p", &dir.to_string(), "-c", "nginx.conf"]).stdin(Stdio::null());
-        let child = command.spawn().expect("cannot start nginx; run `scripts/setup tests`");
+        let child = command.spawn().expect("cannot start nginx; run `scripts/setup system`");
         Self { address, _child: KillOnDrop(child) }
     }
 

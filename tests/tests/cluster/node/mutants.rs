@@ -2,8 +2,7 @@
 
 use std::fs;
 use std::path::Path;
-
-use regex::bytes::Regex;
+use std::process::Command;
 
 #[test]
 fn shipped_binary_contains_no_mutant() {
@@ -12,11 +11,12 @@ fn shipped_binary_contains_no_mutant() {
     let names = list.lines().filter_map(|line| line.trim().strip_prefix('"')?.strip_suffix("\","));
     let names: Vec<&str> = names.collect();
     assert!(names.len() >= 36, "cannot parse the list of mutants: {names:?}");
-    let binary = fs::read(kindred_tests::binary().unwrap()).unwrap();
-    let search = |pattern: &str| -> Vec<String> {
-        let pattern = Regex::new(pattern).unwrap();
-        pattern.find_iter(&binary).map(|found| String::from_utf8_lossy(found.as_bytes()).into_owned()).collect()
+    let binary = kindred_tests::binary().unwrap();
+    let search = |lines: &str| {
+        let output = Command::new("grep").env("LC_ALL", "C").args(["-aoF", lines]).arg(&binary).output().unwrap();
+        assert!(output.stderr.is_empty(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
     };
-    assert_eq!(search(&names.join("|")), Vec::<String>::new());
+    assert_eq!(search(&names.join("\n")), "");
     assert!(!search("grpc-status").is_empty(), "the search misses a string that must be present");
 }
