@@ -178,17 +178,31 @@ fn status_advice(status: StatusCode) -> &'static str {
 }
 
 fn client(is_https: bool) -> Result<Client, BoxError> {
-    let _ = rustls::crypto::ring::default_provider().install_default();
     let client = Client::builder()
+        .tls_backend_preconfigured(tls_config(is_https)?)
         .redirect(reqwest::redirect::Policy::none())
         .no_proxy()
         .http1_only()
         .pool_max_idle_per_host(0)
         .user_agent("kindred-gateway")
         .default_headers(HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static("application/json"))]));
+    Ok(client.build()?)
+}
+
+/// reqwest's own verifier would ignore `SSL_CERT_FILE` on macOS.
+fn tls_config(is_https: bool) -> Result<rustls::ClientConfig, BoxError> {
+    let mut roots = rustls::RootCertStore::empty();
     // Only https needs the system's CA certificates, which a minimal container may lack.
-    let client = if is_https { client } else { client.tls_certs_only([]) };
-    Ok(client.build().map_err(|error| format!("{}; install CA certificates or set SSL_CERT_FILE", describe(&error)))?)
+    if is_https {
+        let found = rustls_native_certs::load_native_certs();
+        roots.add_parsable_certificates(found.certs);
+        if roots.is_empty() {
+            let cause = found.errors.first().map_or("no CA certificate was found".to_owned(), ToString::to_string);
+            return Err(format!("{cause}; install CA certificates or set SSL_CERT_FILE").into());
+        }
+    }
+    let config = rustls::ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
+    Ok(config.with_safe_default_protocol_versions()?.with_root_certificates(roots).with_no_client_auth())
 }
 
 fn describe(error: &(dyn std::error::Error + 'static)) -> String {
