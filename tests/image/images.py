@@ -28,7 +28,8 @@ class Image:
         with tarfile.open(self.path) as archive:
             for name in self.layers:
                 with tarfile.open(fileobj=member(archive, name)) as layer:
-                    yield from ((entry.name, member(layer, entry).read()) for entry in layer if entry.isfile())
+                    files = (entry for entry in layer if entry.isfile() or entry.islnk())
+                    yield from ((entry.name, member(layer, entry).read()) for entry in files)
 
 
 class Container:

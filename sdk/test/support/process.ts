@@ -6,7 +6,7 @@ const DEADLINE_MS = 120_000;
 
 export function kindredBin(): string {
   const path = process.env.KINDRED_BIN;
-  if (!path) throw new Error('set KINDRED_BIN to the kindred binary, or run `make test-web`');
+  if (!path) throw new Error('set KINDRED_BIN to the kindred binary, or run `make test-sdk`');
   return path;
 }
 

@@ -18,10 +18,10 @@ impl Repository {
     fn new() -> Self {
         let home = tempfile::tempdir().unwrap();
         let checkout = home.path().join("checkout");
-        for dir in [".ci", "scripts", "tests", "../.cache/kindred"] {
+        for dir in [".ci", "scripts", "tests"] {
             fs::create_dir_all(checkout.join(dir)).unwrap();
         }
-        for script in [".ci/run", "scripts/run-suites"] {
+        for script in [".ci/run", "scripts/run-suites", "scripts/rustc-wrapper"] {
             fs::copy(root().join(script), checkout.join(script)).unwrap();
         }
         fs::write(checkout.join("Makefile"), MAKEFILE).unwrap();
