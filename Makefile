@@ -47,6 +47,8 @@ NPM_PACKAGES := sdk/node_modules/.package-lock.json web/node_modules/.package-lo
 # The releases with which every later commit stays compatible, as VERSION=COMMIT.
 RELEASES := 0.1.0=f484e6e 0.2.0=4275f00d 0.3.0=6d76876b
 SLOW_SUITES := $(shell awk '/^[a-z]/ { print $$1 }' tests/slow-suites.txt)
+# These do not depend on real time, so they run beside the others at a low priority.
+COMPUTING_SUITES := sim-smoke test-deploy check-%
 RELEASE_SUITES := upgrade-test kubernetes-test test-firefox package dist image-test sim-mutants
 BENCH_RESULTS := bench-results
 RUNS ?= 20
@@ -124,7 +126,8 @@ test: build $(NPM_PACKAGES) ## run the lints, and the tests that need only Rust,
 		"nice test-pure" "nice test-docs check"
 
 test-slow: build $(NPM_PACKAGES) ## run the slow suites and those with special toolchains (SLOW_SUITES=names); needs root
-	@scripts/run-suites "$(SLOW_SUITES)"
+	@scripts/run-suites "$(filter-out $(COMPUTING_SUITES),$(SLOW_SUITES))" \
+		"nice $(filter $(COMPUTING_SUITES),$(SLOW_SUITES))"
 
 test-release: build $(NPM_PACKAGES) ## run every suite that a release needs, except those that have passed; needs root
 	@scripts/run-suites --resume "test $(SLOW_SUITES) $(RELEASE_SUITES)"
