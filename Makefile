@@ -7,8 +7,13 @@ SHELL := /bin/bash
 
 # Outside the checkout, so that several clones share the compiled dependencies.
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/kindred/target
+# Absolute, because the suites run in other directories.
+override CARGO_TARGET_DIR := $(if $(filter /%,$(firstword $(CARGO_TARGET_DIR))),,$(CURDIR)/)$(CARGO_TARGET_DIR)
 
+# Cargo tracks both paths, so one clone reuses neither the build nor the lint results of another.
 export RUSTC_WORKSPACE_WRAPPER ?= $(CURDIR)/scripts/rustc-wrapper
+export CLIPPY_CONF_DIR := $(CURDIR)
+unexport CDPATH
 
 # Setup runs while this file is read, because the variables below depend on its results.
 ifneq ($(filter-out help,$(MAKECMDGOALS)),)
@@ -120,9 +125,10 @@ package: ## package kindred-client and its dependencies, and build its examples 
 
 # Backtraces would push the failure messages out of a CI log.
 test test-slow test-release: export RUST_BACKTRACE := 0
+# test-timed and test-web share a lane, because each can fill two cores and would make the other miss its deadlines.
 test: build $(NPM_PACKAGES) ## run the lints, and the tests that need only Rust, Node.js, Python and a browser
 	@scripts/tool cargo-nextest >/dev/null
-	@scripts/run-suites "test-timed" "test-web test-example" "test-sdk test-conformance test-backend" \
+	@scripts/run-suites "test-timed test-web" "test-sdk test-conformance test-backend test-example" \
 		"nice test-pure" "nice test-docs check"
 
 test-slow: build $(NPM_PACKAGES) ## run the slow suites and those with special toolchains (SLOW_SUITES=names); needs root
