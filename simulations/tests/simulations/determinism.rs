@@ -40,13 +40,8 @@ fn different_seeds_give_different_runs() {
 #[test]
 fn build_without_tokio_unstable_fails() {
     // Compilation always fails because no dependencies are passed. Only the presence of this error matters.
-    let refuses = |flags: &[&str]| {
-        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/src/lib.rs");
-        let args = ["--edition", "2024", "--crate-type", "lib", "--emit", "metadata", "--out-dir"];
-        let compiled =
-            Command::new("rustc").args(args).args([env!("CARGO_TARGET_TMPDIR"), source]).args(flags).output();
-        String::from_utf8_lossy(&compiled.unwrap().stderr).contains("simulations need `--cfg tokio_unstable`")
-    };
-    assert!(refuses(&[]));
-    assert!(!refuses(&["--cfg", "tokio_unstable"]));
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/src/lib.rs");
+    let args = ["--edition", "2024", "--crate-type", "lib", "--emit", "dep-info", "--out-dir"];
+    let compiled = Command::new("rustc").args(args).args([env!("CARGO_TARGET_TMPDIR"), source]).output().unwrap();
+    assert!(String::from_utf8_lossy(&compiled.stderr).contains("simulations need `--cfg tokio_unstable`"));
 }

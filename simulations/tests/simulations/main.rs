@@ -15,6 +15,10 @@ mod watches;
 mod workload;
 mod world;
 
+/// As in `sim`. The system's allocator is slower.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 /// Runs one seed with `--trace` and returns the output. The run must pass.
 fn trace(scenario: &str, seed: u64, filter: Option<&str>) -> String {
     let args = ["run", scenario, "--seed", &seed.to_string(), "--trace"];

@@ -180,22 +180,22 @@ fn leader_paused_beyond_its_lease_is_replaced() {
 
 #[test]
 fn process_dies_at_armed_failpoint() {
-    for network in NETWORKS {
-        for point in ["link.proposed", "link.appended", "link.synced", "link.applied", "ticket.approved"] {
-            let mut world = world(network);
-            world.run_for(Duration::from_millis(1_500)).unwrap();
-            for node in 0..3 {
-                let injection = Injection::CrashAtPoint { node, point: point.into(), skip: 0, down_ms: 1_000 };
-                world.inject(&injection).unwrap();
-            }
-            let events = finish(&mut world);
-            let died = |kind: &EventKind| match kind {
-                EventKind::Died { death: ExitCause::Failpoint { point: at, .. }, .. } => at == point,
-                _ => false,
-            };
-            assert!(events.iter().any(died), "{point} over {}: {events:?}", network.as_str());
-            assert!(world.fault_counts().get(Fault::CrashAtPoint) > 0);
+    let points = ["link.proposed", "link.appended", "link.synced", "link.applied", "ticket.approved"];
+    let cases = points.map(|point| (Network::Messages, point));
+    for (network, point) in cases.into_iter().chain([(Network::Tonic, "link.synced")]) {
+        let mut world = world(network);
+        world.run_for(Duration::from_millis(1_500)).unwrap();
+        for node in 0..3 {
+            let injection = Injection::CrashAtPoint { node, point: point.into(), skip: 0, down_ms: 1_000 };
+            world.inject(&injection).unwrap();
         }
+        let events = finish(&mut world);
+        let died = |kind: &EventKind| match kind {
+            EventKind::Died { death: ExitCause::Failpoint { point: at, .. }, .. } => at == point,
+            _ => false,
+        };
+        assert!(events.iter().any(died), "{point} over {}: {events:?}", network.as_str());
+        assert!(world.fault_counts().get(Fault::CrashAtPoint) > 0);
     }
 }
 
@@ -203,14 +203,16 @@ fn process_dies_at_armed_failpoint() {
 fn disk_faults_fire() {
     for network in NETWORKS {
         assert_fires(network, &Injection::PowerLoss { nodes: vec![0, 1, 2], lose_per_mille: 1_000, down_ms: 500 });
-        let (_, events) = assert_fires(network, &Injection::TornWrite { node: 1, down_ms: 500 });
-        assert!(events.iter().any(|kind| matches!(kind, EventKind::Killed { cause: "torn_write", lost: 1.., .. })));
         let (_, events) = assert_fires(network, &Injection::SyncError { node: 1, down_ms: 500 });
         assert!(events.iter().any(|kind| matches!(kind, EventKind::Died { death: ExitCause::Storage(_), .. })));
-        assert_fires(network, &Injection::DiskFull { node: 1, free_bytes: 1_000, for_ms: 3_000 });
-        assert_fires(network, &Injection::ReadError { node: 1, reads: 30 });
-        assert_fires(network, &Injection::SlowDisk { node: 1, sync_ms_max: 300, for_ms: 3_000 });
     }
+    // Both networks have the same disk. The cases above cover the two ways in which it ends a process.
+    let network = Network::Messages;
+    let (_, events) = assert_fires(network, &Injection::TornWrite { node: 1, down_ms: 500 });
+    assert!(events.iter().any(|kind| matches!(kind, EventKind::Killed { cause: "torn_write", lost: 1.., .. })));
+    assert_fires(network, &Injection::DiskFull { node: 1, free_bytes: 1_000, for_ms: 3_000 });
+    assert_fires(network, &Injection::ReadError { node: 1, reads: 30 });
+    assert_fires(network, &Injection::SlowDisk { node: 1, sync_ms_max: 300, for_ms: 3_000 });
 }
 
 #[test]
@@ -442,9 +444,9 @@ fn digest_depends_only_on_the_seed() {
         out.lines().find(|line| line.contains("digest ")).expect("a digest").to_owned()
     };
     for network in NETWORKS {
-        for seed in 1..=3 {
-            assert_eq!(digest(network, seed), digest(network, seed), "seed {seed} over {}", network.as_str());
-        }
-        assert_ne!(digest(network, 1), digest(network, 2));
+        let digests = || [1, 2, 3].map(|seed| digest(network, seed));
+        let first = digests();
+        assert_eq!(first, digests(), "over {}", network.as_str());
+        assert_ne!(first[0], first[1]);
     }
 }

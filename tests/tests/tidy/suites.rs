@@ -187,3 +187,13 @@ fn the_wrapper_answers_the_probes_of_sccache() {
     repository.check("scripts/rustc-wrapper -vV >../ran", true, "rustc -vV");
     repository.check("scripts/rustc-wrapper --print=sysroot >../ran", true, "rustc --print=sysroot");
 }
+
+#[test]
+fn the_timed_profile_has_every_test_that_the_others_omit() {
+    let config: String = fs::read_to_string(root().join(".config/nextest.toml")).unwrap().split_whitespace().collect();
+    let filter = |profile: &str| {
+        let (_, rest) = config.split_once(&format!("[profile.{profile}]default-filter=")).unwrap();
+        rest.trim_start_matches('"').split_once('"').unwrap().0
+    };
+    assert_eq!(filter("timed"), format!("not({})", ["pure", "system", "tools"].map(filter).join("|")));
+}

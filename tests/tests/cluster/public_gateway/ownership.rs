@@ -12,6 +12,7 @@ use kindred_core::id::AccountId;
 use kindred_tests::run_test;
 use kindred_tests::users::device_info;
 use kindred_wire::convert::{self, raw};
+use kindred_wire::net::Io;
 use kindred_wire::pb::account::v1::RegisterRequest;
 use kindred_wire::pb::account::v1::account_client::AccountClient;
 use parking_lot::Mutex;
@@ -62,14 +63,41 @@ async fn serve_jwks(document: String) -> (String, Arc<Mutex<String>>) {
     let document = Arc::new(Mutex::new(document));
     let served = document.clone();
     tokio::spawn(async move {
-        while let Ok((mut stream, _)) = listener.accept().await {
-            let mut lines = BufReader::new(&mut stream).lines();
-            while lines.next_line().await.is_ok_and(|line| line.is_some_and(|line| !line.is_empty())) {}
-            let response = format!("HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{}", served.lock());
-            let _ = stream.write_all(response.as_bytes()).await;
+        while let Ok((stream, _)) = listener.accept().await {
+            respond(stream, &served).await;
         }
     });
     (url, document)
+}
+
+/// Like [`serve_jwks`], over HTTPS. Returns the URL and the self-signed certificate.
+async fn serve_jwks_over_tls(document: String) -> (String, String) {
+    let issued = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    let config = rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(vec![issued.cert.der().clone()], issued.signing_key.serialize_der().try_into().unwrap());
+    let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config.unwrap()));
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("https://{}/jwks", listener.local_addr().unwrap());
+    let document = Mutex::new(document);
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            if let Ok(stream) = acceptor.accept(stream).await {
+                respond(stream, &document).await;
+            }
+        }
+    });
+    (url, issued.cert.pem())
+}
+
+async fn respond(mut stream: impl Io, document: &Mutex<String>) {
+    let mut lines = BufReader::new(&mut stream).lines();
+    while lines.next_line().await.is_ok_and(|line| line.is_some_and(|line| !line.is_empty())) {}
+    let response = format!("HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{}", document.lock());
+    let _ = stream.write_all(response.as_bytes()).await;
+    let _ = stream.shutdown().await;
 }
 
 fn id(account: &str) -> AccountId {
@@ -234,6 +262,30 @@ async fn ownership_must_be_configured_and_fails_closed() {
         let cut_off = site.gateway(&format!("{PROVIDER} --jwks http://{nobody}/jwks")).await;
         let browser = cut_off.browser().bearer(&key.jwt(json!({})));
         assert_eq!(register_once(&site, &browser, "ann", "ann").await, "SHARD_UNAVAILABLE");
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn keys_are_loaded_over_https_only_from_a_trusted_provider() {
+    run_test(async {
+        let site = Site::start().await;
+        let key = SigningKey::new("first");
+        let (url, certificate) = serve_jwks_over_tls(key.jwks()).await;
+        std::fs::write(site.path("provider.pem"), certificate).unwrap();
+        let gateway_trusting = |bundle| {
+            let mut command = site.command(&format!("{PROVIDER} --jwks {url}"));
+            command.env("SSL_CERT_FILE", site.path(bundle));
+            site.spawn_gateway(command)
+        };
+
+        let wary = gateway_trusting("tls/ca.pem").await;
+        let browser = wary.browser().bearer(&key.jwt(json!({})));
+        assert_eq!(register_once(&site, &browser, "ann", "ann").await, "SHARD_UNAVAILABLE");
+        wary.wait_logged("set SSL_CERT_FILE").await;
+
+        let trusting = gateway_trusting("provider.pem").await;
+        register(&site, &trusting.browser().bearer(&key.jwt(json!({}))), "ann").await.unwrap();
     })
     .await;
 }

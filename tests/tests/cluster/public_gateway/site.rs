@@ -88,9 +88,12 @@ impl Site {
 
     /// Starts a gateway and waits until it is ready.
     pub async fn gateway(&self, flags: &str) -> Gateway {
+        self.spawn_gateway(self.command(flags)).await
+    }
+
+    pub async fn spawn_gateway(&self, mut command: Command) -> Gateway {
         let [address, operations] = addresses();
         let log = self.path(&format!("{}.log", address.replace(':', "-")));
-        let mut command = self.command(flags);
         command.args(["--listen", &address]).env("KINDRED_GATEWAY_LISTEN_OPERATIONS", &operations);
         command.args(["--log", "info,kindred_gateway=trace"]).stderr(std::fs::File::create(&log).unwrap());
         let process = KillOnDrop(command.stdin(Stdio::piped()).spawn().unwrap());

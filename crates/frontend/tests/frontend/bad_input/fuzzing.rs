@@ -15,6 +15,8 @@ async fn fuzzed_request_succeeds_or_is_refused_without_effect() {
             let before = fixture.records();
             let answer = fixture.send(row.method, Case::Replayed, mutator.mutated()).await.remove(0);
             match answer {
+                // A fixture costs far more than a request, and a read leaves it as it was.
+                Ok(_) if fixture.records() == before => {}
                 Ok(_) => fixture = Fixture::new().await,
                 Err(status) => {
                     assert!(Reason::of(&status).is_some(), "{}: {status:?}", row.method);

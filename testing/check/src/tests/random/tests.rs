@@ -45,7 +45,7 @@ fn generated_histories_are_not_trivial() {
 
 #[test]
 fn every_corruption_is_detected() {
-    let mut table: BTreeMap<&str, (u64, u64, u64)> = BTreeMap::new();
+    let mut table: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
     for seed in 0..150 {
         let events = history(seed, 700, &ACCOUNTS);
         let mut rng = StdRng::seed_from_u64(seed);
@@ -53,21 +53,12 @@ fn every_corruption_is_detected() {
         let by_outcome = corruptions::ALL.iter().map(|change| (change.name, change.apply(&events, &mut rng)));
         for (name, changed) in by_outcome.chain(by_note) {
             let Some(changed) = changed else { continue };
-            let (made, found, bare) = table.entry(name).or_default();
+            let (made, found) = table.entry(name).or_default();
             *made += 1;
             *found += u64::from(!check_history(&changed).is_clean());
-            *bare += u64::from(!check_history(&without_versions(&changed)).is_clean());
         }
     }
-    let mut all = 0;
-    let mut bare = 0;
-    println!("{:<46} {:>6} {:>6} {:>17}", "change", "made", "found", "without versions");
-    for (name, (made, found, without)) in &table {
-        println!("{name:<46} {made:>6} {found:>6} {without:>17}");
-        (all, bare) = (all + made, bare + without);
-    }
-    println!("without versions, {bare} of {all} are detected");
-    for (name, (made, found, _)) in &table {
+    for (name, (made, found)) in &table {
         assert!(*made >= 20, "{name}: only {made} cases were generated");
         assert_eq!(made, found, "{name}");
     }
