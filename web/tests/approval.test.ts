@@ -4,7 +4,7 @@ import type { AddressInfo } from 'node:net';
 import type { Page } from 'playwright-core';
 import { describe, expect, onTestFinished } from 'vitest';
 import { assess } from '../src/phone/approval/risk';
-import { IS_FIREFOX, capture, review, test } from './support/browser';
+import { IS_FIREFOX, capture, changeWindows, review, test } from './support/browser';
 import { cluster, ctl, startGateway } from './support/cluster';
 import { eventually } from './support/eventually';
 import * as ui from './support/pages';
@@ -137,7 +137,7 @@ describe.concurrent('the phone page', () => {
   test('says why it cannot keep a link', async ({ newProfile }) => {
     const profile = await newProfile();
     await profile.addInitScript('Storage.prototype.setItem = () => { throw new Error("Storage is blocked."); }');
-    const phone = await profile.newPage();
+    const phone = await changeWindows(() => profile.newPage());
     await phone.goto('/phone#kindred://link/1?');
     await ui.shows(phone, 'Storage is blocked.');
   });

@@ -41,6 +41,16 @@ export function launch(flags: string[] = []): Promise<Browser> {
   return chromium.launch({ executablePath, args: [...OFFLINE_FLAGS, ...flags] });
 }
 
+let lastWindowChange: Promise<unknown> = Promise.resolve();
+
+/** Firefox can fail to open a window while another one is only partly there, so concurrent tests take turns. */
+export function changeWindows<T>(change: () => Promise<T>): Promise<T> {
+  if (!IS_FIREFOX) return change();
+  const result = lastWindowChange.then(change, change);
+  lastWindowChange = result;
+  return result;
+}
+
 export type NewProfile = (browser?: Browser, origin?: string) => Promise<BrowserContext>;
 
 export const test = base.extend<{ browser: Browser; newProfile: NewProfile }>({
@@ -69,7 +79,7 @@ export const test = base.extend<{ browser: Browser; newProfile: NewProfile }>({
       return profile;
     });
     if (task.result?.state === 'fail') await printPages(profiles);
-    await Promise.all(profiles.map((profile) => profile.close()));
+    await changeWindows(() => Promise.all(profiles.map((profile) => profile.close())));
     expect(problems.filter((problem) => !(IS_FIREFOX && SCREENSHOT_STYLE.test(problem)))).toEqual([]);
   },
 });

@@ -5,7 +5,7 @@ import jsQR from 'jsqr';
 import type { BrowserContext, Page } from 'playwright-core';
 import { PNG } from 'pngjs';
 import { expect } from 'vitest';
-import { MOBILE } from './browser';
+import { changeWindows, MOBILE } from './browser';
 import { eventually } from './eventually';
 
 export const button = (page: Page, name: string) => page.getByRole('button', { name, exact: true });
@@ -18,7 +18,7 @@ export const fact = (page: Page, term: string) => page.locator(`dt:text-is("${te
 export const hasHistory = (page: Page) => shows(page, '12 chats received, end-to-end encrypted.');
 
 export async function openTab(profile: BrowserContext, path: '/' | '/phone'): Promise<Page> {
-  const page = await profile.newPage();
+  const page = await changeWindows(() => profile.newPage());
   if (path === '/phone') await page.setViewportSize(MOBILE);
   await page.goto(path);
   return page;
