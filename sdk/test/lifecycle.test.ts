@@ -86,14 +86,20 @@ describe('signing out', () => {
   });
 
   test('the credentials stay until a tombstone arrives, also across a crash', async () => {
-    const [proxy, storage] = [await Proxy.start(url), memoryStorage()];
-    const phone = await newPhone({ url: proxy.url, storage });
-    proxy.goDown();
-    await expect(phone.signOut({ timeoutMs: 300 })).rejects.toMatchObject({ reason: 'UNREACHABLE' });
+    const storage = memoryStorage();
+    // This proxy stays down. Otherwise it could still forward the last request of the call that timed out.
+    const broken = await Proxy.start(url);
+    const offline = await newPhone({ url: broken.url, storage });
+    broken.goDown();
+    await expect(offline.signOut({ timeoutMs: 300 })).rejects.toMatchObject({ reason: 'UNREACHABLE' });
+    await offline.close();
+
+    const proxy = await Proxy.start(url);
     proxy.blocks = (method) => !['GetNonce', 'SignOutPrimary'].includes(method);
+    const phone = await open('phone', { url: proxy.url, storage });
     const lost = proxy.loseReply('SignOutPrimary', { thenGoDown: true });
     const interrupted = phone.signOut().catch((error) => error.reason);
-    await lost;
+    await Promise.race([lost, interrupted]);
     await phone.close();
     expect([await interrupted, phone.state.status]).toEqual(['CLOSED', 'linked']);
 
