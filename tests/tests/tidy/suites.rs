@@ -85,6 +85,13 @@ fn resuming_skips_only_what_has_passed_on_the_same_sources() {
 }
 
 #[test]
+fn a_failure_that_make_ignores_is_not_recorded_as_a_pass() {
+    let repository = Repository::new();
+    repository.check("touch ../fail-short; make --ignore-errors test-slow SLOW_SUITES=short", true, "short");
+    repository.check("scripts/run-suites --resume short", false, "short");
+}
+
+#[test]
 fn ci_runs_the_touched_suites_and_the_others_that_fit() {
     let repository = Repository::new();
     repository.check("touch ../fail-long; bash .ci/run", false, "test short long");
