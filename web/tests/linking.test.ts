@@ -65,12 +65,15 @@ describe.concurrent('linking', () => {
     const screenshot = await companion.screenshot();
     expect(ui.decodeScreenshot(screenshot)).toBe(await ui.qrText(companion));
 
-    await chooseImage(phone, Buffer.from('not an image'));
+    // All images use one dialog, because Firefox does not always report a second one.
+    const [chooser] = await Promise.all([phone.waitForEvent('filechooser'), ui.button(phone, 'Choose image').click()]);
+    const chooseImage = (buffer: Buffer) => chooser.setFiles({ name: 'screenshot.png', mimeType: 'image/png', buffer });
+    await chooseImage(Buffer.from('not an image'));
     await ui.shows(phone, /not an image that this browser can read/);
-    await chooseImage(phone, await phone.screenshot());
+    await chooseImage(await phone.screenshot());
     await ui.shows(phone, /No QR code was found/);
     await capture(phone, 'phone-error');
-    await chooseImage(phone, screenshot);
+    await chooseImage(screenshot);
     expect(await ui.fact(phone, 'Device').textContent()).toBe('Laptop');
     expect(await ui.fact(phone, 'Network').textContent()).toBe('Same as this phone');
     await ui.approve(phone, companion);
@@ -219,12 +222,6 @@ async function tabTo(page: Page, target: Locator): Promise<void> {
 /** In Firefox, `:focus` matches only in the window that is in front. */
 function focusedText(page: Page): Promise<string | null | undefined> {
   return page.evaluate(() => document.activeElement?.textContent);
-}
-
-async function chooseImage(phone: Page, buffer: Buffer): Promise<void> {
-  const chooser = phone.waitForEvent('filechooser');
-  await ui.button(phone, 'Choose image').click();
-  await (await chooser).setFiles({ name: 'screenshot.png', mimeType: 'image/png', buffer });
 }
 
 /** A grey YUV4MPEG2 video of one frame, which Chromium's fake camera plays in a loop. */
