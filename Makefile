@@ -125,10 +125,10 @@ package: ## package kindred-client and its dependencies, and build its examples 
 
 # Backtraces would push the failure messages out of a CI log.
 test test-slow test-release: export RUST_BACKTRACE := 0
-# test-timed and test-web share a lane, because each can fill two cores and would make the other miss its deadlines.
+# Each suite of the first lane can fill two cores, and would make the others miss their deadlines.
 test: build $(NPM_PACKAGES) ## run the lints, and the tests that need only Rust, Node.js, Python and a browser
 	@scripts/tool cargo-nextest >/dev/null
-	@scripts/run-suites "test-timed test-web" "test-sdk test-conformance test-backend test-example" \
+	@scripts/run-suites "test-timed test-sdk test-web" "test-conformance test-backend test-example" \
 		"nice test-pure" "nice test-docs check"
 
 test-slow: build $(NPM_PACKAGES) ## run the slow suites and those with special toolchains (SLOW_SUITES=names); needs root
