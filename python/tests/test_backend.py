@@ -208,7 +208,7 @@ def test_settings_come_from_the_environment(cluster, phone, monkeypatch):
         (lambda: Backend(URL, f"app {KEY}"), "use the KEY of a line"),
         (lambda: Backend(URL, KEY, ca=__file__), "give a file of PEM certificates"),
         (lambda: Backend(URL, KEY, ca=f"{__file__}.missing"), "No such file"),
-        (lambda: Kindred(Backend(URL, KEY), public_url="https://chat.example/api"), "no path"),
+        (lambda: Kindred(Backend(URL, KEY), public_url="https://chat.example/api?a"), "without a query"),
         (lambda: Kindred(Backend(URL, KEY), nonce_key="short"), "openssl rand"),
         (lambda: KindredMiddleware(None, Kindred(Backend(URL, KEY)), exempt=["health"]), "must begin with /"),
         (lambda: WebhookApp(print), "set KINDRED_WEBHOOK_SECRET"),

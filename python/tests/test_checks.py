@@ -2,18 +2,18 @@
 
 import json
 import random
+import re
 from contextlib import suppress
 
 import pytest
-from support import ROOT, ManualClock, checkpoint
+from support import ROOT, ManualClock, checkpoint, run
 
 from kindred_server.checks import jose
-from kindred_server.checks.checker import Checker, Credentials
-from kindred_server.checks.clock import SteadyWallClock
-from kindred_server.checks.nonces import NONCE_TTL_MS, derive_key
+from kindred_server.checks.checker import Checker, CheckSettings, Credentials
+from kindred_server.checks.nonces import NONCE_TTL_MS, derive_key, verify_nonce
 from kindred_server.checks.replay import ReplayCache
 from kindred_server.checks.state import State
-from kindred_server.checks.url import Url
+from kindred_server.checks.url import Url, parse_public_urls
 from kindred_server.checks.verdict import Refusal
 
 VECTORS = json.loads((ROOT / "tests/vectors/token-checks.json").read_text())
@@ -21,16 +21,17 @@ VALID_CASE = next(case for case in VECTORS["cases"] if case["verdict"] == "VALID
 DAY_MS = 24 * 3_600_000
 
 
-def new_checker(case):
+def new_checker(case, line=None):
     clock = ManualClock(VECTORS["now_ms"] - DAY_MS)
     state = State(clock)
-    checker = Checker(state, derive_key(bytes.fromhex(VECTORS["nonce_key"])), frozenset(), case["require_dpop"])
+    key = derive_key(bytes.fromhex(VECTORS["nonce_key"]))
+    checker = Checker(state, CheckSettings(key, require_dpop=case["require_dpop"]))
     clock.elapsed_ms = DAY_MS
     state.apply({"type": "keys", "issuer": VECTORS["issuer"], "keys": VECTORS["keys"]})
     state.apply({"type": "revoked", "sessions": [{**entry, "keep_ms": DAY_MS} for entry in VECTORS["revoked"]]})
     suspended = [{"id": session, "keep_ms": DAY_MS} for session in VECTORS["suspended"]]
     state.apply({"type": "suspended", "source": 1, "sessions": suspended})
-    state.apply(checkpoint(clock, case["sync_age_ms"]))
+    state.apply(checkpoint(clock, case["sync_age_ms"]) | (line or {}))
     return checker
 
 
@@ -38,8 +39,9 @@ def decide(checker, case):
     authorizations = [] if case["authorization"] is None else [case["authorization"].encode()]
     credentials = Credentials.from_headers(authorizations, [proof.encode() for proof in case["dpop"]])
     try:
-        session = checker.check_request(case["method"], Url.parse(case["url"]), credentials)
+        session = run(checker.check_request(case["method"], Url.parse(case["url"]), credentials))
     except Refusal as refusal:
+        assert re.fullmatch(r"[ !#-\[\]-~]+", refusal.advice)
         return {"verdict": refusal.verdict, "reason": refusal.reason}
     account = session.account.encode(errors="surrogateescape").hex()
     return {"verdict": "VALID", "reason": "", "account_hex": account, "session": session.id, "role": session.role}
@@ -86,18 +88,27 @@ def test_url_normalization_is_idempotent():
 
 def test_a_host_header_cannot_hide_the_path():
     requested = Url.of_request("https", "chat.example/inbox?", b"/admin")
-    assert not Url.parse("https://chat.example/inbox").matches(requested, frozenset())
+    assert requested.expected([]) == []
+
+
+@pytest.mark.parametrize(
+    ("path", "signed"),
+    [("/me", ["/api/me"]), ("/api/me", ["/api/me", "/api/api/me"]), ("/", ["/api/", "/api"]), ("/apix", ["/api/apix"])],
+)
+def test_a_proxy_may_keep_or_remove_the_prefix(path, signed):
+    expected = Url.parse(f"http://pod{path}").expected(parse_public_urls("https://chat.example/api/"))
+    assert expected == [f"https://chat.example{each}" for each in signed]
 
 
 def test_a_full_replay_cache_never_accepts_a_proof_twice():
-    rng, cache = random.Random(3), ReplayCache(started_ms=0, capacity=20)
+    rng, cache = random.Random(3), ReplayCache(capacity=20)
     now_ms, proofs, accepted, refusals = 0, [], set(), set()
     for number in range(3000):
         now_ms += rng.choice([0, 10, 1000]) if number % 500 else NONCE_TTL_MS
         proofs.append((str(number), now_ms - rng.randrange(5000)))
         for jti, issued_ms in (proofs[-1], rng.choice(proofs[-60:])):
             try:
-                cache.insert("key", jti, issued_ms, now_ms)
+                cache.insert(jti.encode(), issued_ms, now_ms)
             except Refusal as refusal:
                 refusals.add(refusal.reason or refusal.verdict)
             else:
@@ -107,11 +118,27 @@ def test_a_full_replay_cache_never_accepts_a_proof_twice():
     assert refusals == {"DPOP_REPLAYED", "DPOP_NONCE_STALE", "UNDETERMINED"}
 
 
-def test_the_clock_of_nonces_does_not_step_back():
-    clock = ManualClock(1_000_000)
-    steady = SteadyWallClock(clock)
-    clock.wall_offset_ms, clock.elapsed_ms = 0, 5
-    assert steady.now_ms() == 1_000_005
+def test_nonces_have_the_time_and_the_keys_of_the_cluster():
+    old, new = (bytes([byte] * 32) for byte in (1, 2))
+    state = State(ManualClock(DAY_MS))
+    checker = Checker(state, CheckSettings(b"own"))
+    for elapsed_ms, sent, kept in [
+        (0, [old, new], [old, new]),
+        (1, [new], [new, old]),
+        (NONCE_TTL_MS + 1, [new], [new]),
+    ]:
+        state.clock.elapsed_ms = elapsed_ms
+        state.apply({"type": "checkpoint", "now_ms": elapsed_ms, "nonce_keys": [key.hex() for key in sent]})
+        assert verify_nonce(checker.nonce(), [derive_key(sent[0])], elapsed_ms) == elapsed_ms
+        assert state.nonce_source.keys == [derive_key(key) for key in kept]
+
+
+def test_a_process_serves_the_regions_whose_revocations_it_has():
+    partial = {"oldest_age_ms": 7, "newest_age_ms": 0, "regions": ["eu"]}
+    checker = new_checker(VALID_CASE, {"sync": None, "partial_sync": partial})
+    other = next(case for case in VECTORS["cases"] if case["name"] == "second region")
+    assert [decide(checker, case)["verdict"] for case in (other, VALID_CASE)] == ["UNDETERMINED", "VALID"]
+    assert (checker.state.is_ready, checker.state.age_ms) == (True, 7)
 
 
 def verdict_of(state, session):

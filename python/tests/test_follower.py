@@ -7,8 +7,10 @@ from itertools import groupby
 import pytest
 from support import ManualClock, checkpoint, run
 
+from kindred_server import BackendError
 from kindred_server.backend import backoff
 from kindred_server.backend.follower import Follower
+from kindred_server.checks.clock import Clock
 from kindred_server.checks.state import State
 
 REVOKED = {"type": "revoked", "sessions": [{"id": "s", "reason": "SELF_LOGOUT", "keep_ms": 10**9}]}
@@ -40,6 +42,8 @@ class ScriptedNodes:
 def first_url_and_no_pauses(monkeypatch):
     monkeypatch.setattr("random.randrange", lambda count: 0)
     monkeypatch.setattr(backoff, "DELAY_S_MIN", 0)
+    monkeypatch.setattr("kindred_server.backend.follower.CATCH_UP_RETRY_S", 0)
+    monkeypatch.setattr(Clock, "wall_ms", lambda clock: 0)
 
 
 IDLE, BUSY = False, True
@@ -90,3 +94,30 @@ def test_the_follower_moves_from_a_stopped_event_loop_and_takes_no_context_along
         stopped.run(first_request())
         run(first_request())
     assert seen == [None, None]
+
+
+@pytest.mark.parametrize(
+    ("failure", "verdict"), [(None, "SIGNED_OUT"), ("UNREACHABLE", None), ("CALLER_NOT_ALLOWED", "UNDETERMINED")]
+)
+def test_after_a_pause_old_revocations_count_only_in_an_outage(monkeypatch, failure, verdict):
+    class Nodes(ScriptedNodes):
+        async def lines(self, url, path, body):
+            if "cursor" in body:
+                if failure:
+                    raise BackendError(failure, "")
+                yield REVOKED
+            yield checkpoint(self.clock)
+            await asyncio.Future()
+
+    async def scenario():
+        await follower.start()
+        monkeypatch.setattr(Clock, "wall_ms", lambda clock: 60_000)
+        await follower.start()
+        refusal = state.refusal("s")
+        await follower.stop()
+        return refusal and refusal.verdict
+
+    nodes = Nodes(0, a=[])
+    state = State(nodes.clock)
+    follower = Follower(nodes, state)
+    assert run(scenario()) == verdict

@@ -1,14 +1,12 @@
 import asyncio
 import socket
-import time
 
 import pytest
 from starlette.applications import Starlette
 from starlette.routing import Mount
 from support import HTTP, closed_port, expect_ready, make_app, process, run, serve, serve_ready, wait_for
 
-from kindred_server import Backend, ConfigurationError, Kindred, KindredMiddleware, session_of
-from kindred_server.checks.clock import Clock
+from kindred_server import Backend, ConfigurationError, Kindred, KindredMiddleware, Session, session_of
 
 
 def verdict(response):
@@ -57,7 +55,10 @@ def test_refusals_are_those_of_the_sidecar(cluster, phone, require_dpop):
         headers += [{"authorization": "DPoP x", "dpop": proof} for proof in ("x", "a,b", "e30.e30.")]
         headers += [[("authorization", f"Bearer {phone.token}")] * 2]
         responses = [HTTP.get(url, headers=each) for each in headers]
-        responses += [ended.request(url), phone.request(url, signed_url="https://other.example")]
+        responses += [
+            ended.request(url),
+            phone.request(url, signed_url='https://other.example/"', headers={"host": "a"}),
+        ]
         return [(each.status_code, each.json(), comparable(each.headers)) for each in responses]
 
     def comparable(headers):
@@ -106,7 +107,7 @@ def test_a_mounted_app_may_have_the_middleware_too(cluster, phone):
 
 def test_forwarding_headers_are_ignored(app_url, phone):
     response = phone.request(app_url, signed_url="http://chat.example", headers={"x-forwarded-host": "chat.example"})
-    assert verdict(response)[2] == "DPOP_URL"
+    assert f"for http://chat.example/, but the request is for {app_url}/;" in response.json()["advice"]
 
 
 @pytest.mark.parametrize(("of_server", "of_app"), [("/api", ""), ("/api/", ""), ("", "/api")])
@@ -127,12 +128,9 @@ def test_behind_a_proxy_and_without_a_lifespan(cluster, phone, of_server, of_app
             assert verdict(phone.request(f"{url}/me", signed_url=other))[2] == "DPOP_URL"
 
 
-def test_a_worker_without_a_lifespan_accepts_a_nonce_in_its_first_request(cluster, app_url, phone, monkeypatch):
-    with monkeypatch.context() as a_minute_ago:
-        a_minute_ago.setattr(Clock, "wall_ms", lambda clock: time.time_ns() // 1_000_000 - 60_000)
-        kindred = Kindred(cluster.backend())
+def test_a_worker_without_a_lifespan_accepts_a_nonce_in_its_first_request(cluster, app_url, phone):
     nonce = HTTP.get(app_url).headers["dpop-nonce"]
-    with serve(make_app(kindred), lifespan="off") as url:
+    with serve(make_app(Kindred(cluster.backend())), lifespan="off") as url:
         response = HTTP.get(url, headers=phone.headers("GET", url, nonce))
     assert response.headers.get("x-kindred-verdict") in (None, "UNDETERMINED")
 
@@ -146,9 +144,45 @@ def test_processes_with_one_backend_key_share_the_nonce_key(cluster, app_url, ph
 
         return HTTP.get(app_url, headers=phone.headers("GET", app_url, run(call()))).headers.get("x-kindred-reason")
 
-    # In its first five seconds, a process takes another's nonce for one that its predecessor may have seen.
-    assert reason(Kindred(cluster.backend())) in (None, "DPOP_NONCE_STALE")
+    assert reason(Kindred(cluster.backend())) is None
     assert reason(Kindred(cluster.backend(), nonce_key="n" * 32)) == "DPOP_NONCE_UNKNOWN"
+
+
+def test_a_shared_replay_cache_admits_a_proof_at_one_process(cluster, phone, caplog):
+    used = set()
+
+    async def is_first_use(proof_id, ttl_ms):
+        is_new = proof_id not in used
+        used.add(proof_id)
+        return is_new
+
+    public = "https://chat.example"
+    a, b = (Kindred(cluster.backend(), public_url=public, is_first_use=is_first_use) for _ in range(2))
+    with serve_ready(a) as first, serve_ready(b) as second:
+        headers = phone.headers("GET", public, HTTP.get(first).headers["dpop-nonce"])
+        assert HTTP.get(first, headers=headers).status_code == 200
+        assert verdict(HTTP.get(second, headers=headers))[2] == "DPOP_REPLAYED"
+        used = None
+        assert phone.request(first, signed_url=public).status_code == 503
+    assert "is_first_use has failed" in caplog.text
+
+
+def test_a_watch_reports_the_end_of_its_session(cluster, phone):
+    kindred = Kindred(cluster.backend())
+    ending, staying = (Session(each.account, each.session, None) for each in (cluster.register(), phone))
+
+    async def scenario():
+        await kindred.start()
+        await asyncio.to_thread(wait_for, lambda: kindred.is_ready)
+        with kindred.watch_session(ending) as ended, kindred.watch_session(staying) as spared:
+            await kindred.backend.sign_out_all(ending.account, reason="test")
+            await ended.wait()
+            assert not spared.is_set()
+        with kindred.watch_session(ending) as late:
+            assert late.is_set()
+        await kindred.close()
+
+    run(scenario())
 
 
 async def without_lifespan(scope, receive, send):

@@ -54,7 +54,7 @@ def test_a_delivery_that_is_not_genuine_is_refused(delivery, secret):
         ((body + b" ", headers, secret), "No matching signature"),
         ((body, headers, OTHER_SECRET), "No matching signature"),
         ((body, {}, secret), "Missing required headers"),
-        ((*signed(body, timedelta(minutes=6)), OTHER_SECRET), "too old"),
+        ((*signed(body, timedelta(minutes=6)), OTHER_SECRET), r"too old.* \d+ s behind"),
         ((*signed(b"{}"), OTHER_SECRET), "not an event"),
     ]:
         with pytest.raises(WebhookError, match=cause):

@@ -7,7 +7,7 @@ import pytest
 from support import DEADLINE_S, ManualClock, challenged, checkpoint, close_frame, expect_ready, run
 
 from kindred_server.asgi import websocket
-from kindred_server.checks.checker import Checker
+from kindred_server.checks.checker import Checker, CheckSettings
 from kindred_server.checks.state import FAIL_STATIC_MS, State
 
 
@@ -24,6 +24,12 @@ def test_a_socket_closes_when_its_session_ends(cluster, app_url):
         assert staying.recv(DEADLINE_S) == f"{phone.session} hello"
     with laptop.socket(url) as refused:
         assert close_frame(refused) == (4401, "SIGNED_OUT USER_UNLINKED_FROM_PRIMARY")
+
+
+def test_a_page_with_the_sdk_of_release_0_3_0_gets_its_subprotocol(app_url, phone):
+    with phone.socket(f"{app_url}/echo", subprotocols=["undefined"]) as opened:
+        expect_ready(opened)
+        assert opened.subprotocol == "undefined"
 
 
 def test_a_proof_is_for_one_connection_and_url(app_url, phone):
@@ -77,11 +83,14 @@ def test_doubt_closes_a_socket_and_cuts_off_the_app(cluster, phone, change, code
         assert await receive() == {"type": "websocket.disconnect", "code": code, "reason": reason}
         await send({"type": "websocket.send", "text": "too late"})
 
+    async def checker():
+        return Checker(state, CheckSettings(b""))
+
     async def scenario():
         async with aclosing(cluster.backend().nodes.lines(cluster.urls[0], "/v1/follow", {})) as lines:
             state.apply(await anext(lines))
         state.apply(checkpoint(state.clock, FAIL_STATIC_MS - 20))
-        socket = websocket.GuardedSocket(Checker(state, b"", frozenset(), True), incoming.get, outgoing.put)
+        socket = websocket.GuardedSocket(checker, incoming.get, outgoing.put)
         scope = {"scheme": "wss", "path": "/live", "headers": [(b"host", b"chat.example")]}
         serving = asyncio.create_task(socket.serve(app, scope, []))
         incoming.put_nowait({"type": "websocket.connect"})

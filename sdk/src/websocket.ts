@@ -63,7 +63,8 @@ async function connect(kindred: Kindred, url: URL, options: WebSocketOptions, si
   // The third argument stops `ws` from delivering the app's first message before the caller can listen for it.
   // React Native warns about options that it does not know.
   const settings = isReactNative() ? undefined : { allowSynchronousEvents: false };
-  const args = [url.href.replace('http', 'ws'), options.protocols, settings];
+  // Chromium would offer the subprotocol "undefined".
+  const args = [url.href.replace('http', 'ws'), options.protocols ?? [], settings];
   const socket = Reflect.construct(Socket, args) as WebSocket;
   try {
     await prove(kindred, socket, url, signal);

@@ -32,6 +32,31 @@ test.each([
   expect(registration.advice).toMatch(new RegExp(`HTTP ${status} \\(text/html\\).*${advice}`));
 });
 
+test.each([400, 413, 431])('a request that is too large for a proxy (%i) is sent once', async (status) => {
+  let registrations = 0;
+  const limited: typeof fetch = async (url, init) => {
+    if (!String(url).endsWith('/Register')) return fetch(url, init);
+    registrations++;
+    return new Response('', { status });
+  };
+  const phone = await open('phone', { fetch: limited });
+  const error = await refusal(phone.register({ account: 'ann', ownerToken: 'a'.repeat(9_000) }));
+  expect(error).toMatchObject({ retryable: false, advice: expect.stringMatching(/\d{3} bytes, is too large/) });
+  expect(registrations).toBe(1);
+});
+
+test('a refused DPoP proof does not renew the token', async () => {
+  const damaging: typeof fetch = (url, init) => {
+    const headers = new Headers(init?.headers);
+    if (headers.has('dpop')) headers.set('dpop', 'damaged');
+    return fetch(url, { ...init, headers });
+  };
+  const phone = await newPhone({ fetch: damaging });
+  const token = await phone.token();
+  expect(await refusal(phone.listDevices())).toMatchObject({ metadata: { credential: 'dpop' } });
+  expect(await phone.token()).toBe(token);
+});
+
 test.each([
   [303, 'GET /done '],
   [307, 'POST /done order'],

@@ -107,6 +107,17 @@ def test_routes_carry_streams_for_every_host(everything: list[Object]) -> None:
     assert route["spec"]["rules"] == [{"backendRefs": [backend], "timeouts": {"request": "0s"}}]
 
 
+def test_envoy_gateway_may_hold_a_request_for_every_stream_of_the_gateways(everything: list[Object]) -> None:
+    assert not named(everything, "BackendTrafficPolicy")
+    route = {**EVERYTHING["gateway"]["httpRoute"], "envoyPolicy": True}
+    objects = render({"gateway": {**GATEWAY["gateway"], "httpRoute": route}})
+    policy = named(objects, "BackendTrafficPolicy")["kindred-gateway"]["spec"]
+    [target] = policy["targetRefs"]
+    assert target["name"] in named(objects, target["kind"])
+    streams = 262_144 * named(objects, "Deployment")["kindred-gateway"]["spec"]["replicas"]
+    assert min(policy["circuitBreaker"][limit] for limit in ("maxConnections", "maxParallelRequests")) >= streams
+
+
 @pytest.mark.parametrize("value", ["https://a.invalid,https://b.invalid", ["https://a.invalid", "https://b.invalid"]])
 def test_issuers_audiences_and_urls_are_a_string_or_a_list(value: str | list[str]) -> None:
     jwt = {"issuer": value, "audience": value, "jwks": "https://id.invalid/keys"}

@@ -17,7 +17,7 @@ pub(crate) const ACTOR_PREFIX: &str = "backend:";
 #[derive(Clone)]
 pub(crate) struct Cluster {
     router: Router,
-    shards: Arc<dyn Shards>,
+    pub(crate) shards: Arc<dyn Shards>,
     pub(crate) env: Env,
 }
 

@@ -8,8 +8,10 @@ use std::sync::Arc;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use kindred_core::crypto::canonical::sha256;
+use kindred_core::id::hex;
 use kindred_wire::reason::Reason;
 use kindred_wire::status::{Failure, WHY};
+use ring::hmac;
 
 use crate::limits::{KEYS_MAX, NAME_BYTES_MAX};
 use crate::secret_file::{entries, is_comment};
@@ -19,9 +21,12 @@ const KEY_BYTES: RangeInclusive<usize> = 32..=256;
 /// The name of an authenticated backend.
 pub(crate) type Backend = Arc<str>;
 
-/// Names by the SHA-256 of their keys, so that the time of a lookup says nothing about a key.
 #[derive(PartialEq)]
-pub struct ApiKeys(BTreeMap<[u8; 32], Backend>);
+pub struct ApiKeys {
+    /// By the SHA-256 of their keys, so that the time of a lookup says nothing about a key.
+    names: BTreeMap<[u8; 32], Backend>,
+    nonce_keys: BTreeMap<Backend, Vec<String>>,
+}
 
 impl ApiKeys {
     /// The error does not quote the key.
@@ -36,7 +41,12 @@ impl ApiKeys {
     }
 
     pub(crate) fn name_of(&self, key: &str) -> Option<&Backend> {
-        self.0.get(&digest(key))
+        self.names.get(&digest(key))
+    }
+
+    /// The secrets of the backend's DPoP nonces: one for each of its API keys, in the order of the file.
+    pub(crate) fn nonce_keys(&self, backend: &Backend) -> &[String] {
+        self.nonce_keys.get(backend).map(Vec::as_slice).unwrap_or_default()
     }
 
     pub(crate) fn authenticate(&self, headers: &HeaderMap) -> Result<Backend, Failure> {
@@ -57,15 +67,17 @@ impl FromStr for ApiKeys {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let mut keys = BTreeMap::new();
+        let mut nonce_keys = BTreeMap::<Backend, Vec<String>>::new();
         for (number, words) in entries(text) {
             let (name, key) = parse_line(&words).map_err(|cause| format!("line {number}: {cause}"))?;
             if keys.insert(digest(key), Backend::from(name)).is_some() {
                 return Err(format!("line {number}: an earlier line has the same key; give each line its own"));
             }
+            nonce_keys.entry(name.into()).or_default().push(nonce_key(key));
         }
         match keys.len() {
             0 => Err("it has no key; add a line `NAME KEY`".to_owned()),
-            1..=KEYS_MAX => Ok(Self(keys)),
+            1..=KEYS_MAX => Ok(Self { names: keys, nonce_keys }),
             count => Err(format!("it has {count} keys, but the limit is {KEYS_MAX}; remove those that are unused")),
         }
     }
@@ -80,6 +92,11 @@ fn parse_line<'a>(words: &[&'a str]) -> Result<(&'a str, &'a str), String> {
         return Err(format!("the line must begin with a name of 1 to {NAME_BYTES_MAX} characters from a-z 0-9 -"));
     }
     ApiKeys::check_key(key).map(|()| (name, key))
+}
+
+/// The Node and Python packages derive the same from their own key, and those of release 0.3.0 know no other.
+fn nonce_key(key: &str) -> String {
+    hex(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes()), b"kindred/dpop-nonce/v1").as_ref())
 }
 
 fn digest(key: &str) -> [u8; 32] {
@@ -121,6 +138,13 @@ mod tests {
         for value in [KEY.to_owned(), format!("Basic {KEY}"), format!("Bearer {KEY}0"), "Bearer ".to_owned()] {
             assert_eq!(check(value).unwrap_err().reason, Reason::CallerNotAllowed);
         }
+    }
+
+    #[test]
+    fn a_backend_gets_the_nonce_keys_of_its_own_name() {
+        let keys: ApiKeys = format!("app {KEY}\njob {KEY}1\napp {KEY}2").parse().unwrap();
+        let derived_by_packages = "3983a7470db5fc5c6a95fbe60b625ca223fe11734101ced9d327d4f3d1ed3de0";
+        assert_eq!(keys.nonce_keys(&"app".into()), [derived_by_packages.to_owned(), nonce_key(&format!("{KEY}2"))]);
     }
 
     proptest! {

@@ -17,7 +17,13 @@ pub type ReadText = fn(&Path) -> io::Result<String>;
 pub struct SecretFile<T> {
     path: PathBuf,
     read: ReadText,
-    state: Mutex<State<T>>,
+    state: Arc<Mutex<State<T>>>,
+}
+
+impl<T> Clone for SecretFile<T> {
+    fn clone(&self) -> Self {
+        Self { path: self.path.clone(), read: self.read, state: self.state.clone() }
+    }
 }
 
 struct State<T> {
@@ -29,7 +35,7 @@ struct State<T> {
 impl<T: FromStr<Err = String> + PartialEq> SecretFile<T> {
     pub fn load(path: &Path, read: ReadText) -> Result<Self, String> {
         let state = State { content: Arc::new(parse(path, read)?), read_at: Instant::now(), error: None };
-        Ok(Self { path: path.to_owned(), read, state: Mutex::new(state) })
+        Ok(Self { path: path.to_owned(), read, state: Arc::new(Mutex::new(state)) })
     }
 
     /// The latest valid content. Reads the file again if the last read is older than [`RELOAD_INTERVAL`].

@@ -204,6 +204,9 @@ gateway:
     parentRefs: []
     hostnames: []
     annotations: {}
+    # Set it with Envoy Gateway, which otherwise serves only 1,024 connected devices per proxy. It creates a
+    # BackendTrafficPolicy, which replaces that of the Gateway for this route.
+    envoyPolicy: false
   # extraVolumes and extraVolumeMounts, as for a file that extraArgs names.
   extraVolumes: []
   extraVolumeMounts: []

@@ -1,17 +1,20 @@
 """The token checks of one process."""
 
+import asyncio
 import hmac
-import os
-from collections.abc import Iterable
-from functools import partial
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 
 from .backend.client import Backend
 from .backend.follower import Follower
-from .checks.checker import Checker
+from .checks.checker import Checker, CheckSettings
 from .checks.clock import Clock
 from .checks.nonces import derive_key
 from .checks.state import State
-from .checks.url import parse_origins
+from .checks.url import parse_public_urls
+from .checks.verdict import Session
+from .errors import ConfigurationError
+from .shared_replay import IsFirstUse, SharedReplayCache
 
 
 class Kindred:
@@ -19,11 +22,13 @@ class Kindred:
 
     Args:
         backend: The client of the backend API. By default it is configured by the environment.
-        public_url: The origins at which devices reach the app, such as https://chat.example. By default, a proof must
+        public_url: The URLs at which devices reach the app, such as https://chat.example/api. By default, a proof must
             name the request's own scheme and Host.
         require_dpop: False also accepts bearer tokens over HTTP, so that a copied token works.
         nonce_key: A secret of at least 32 bytes. Processes that share it accept each other's DPoP nonces. By default
-            it is derived from the backend key.
+            the cluster supplies it.
+        is_first_use: A replay cache for all processes. Without it, each accepts a captured request once. This async
+            function atomically stores an id for a number of milliseconds, and returns whether the id is new.
     """
 
     def __init__(
@@ -33,22 +38,45 @@ class Kindred:
         public_url: str | Iterable[str] = (),
         require_dpop: bool = True,
         nonce_key: str | bytes | None = None,
+        is_first_use: IsFirstUse | None = None,
     ) -> None:
         self.backend = backend or Backend()
-        if nonce_key is None:
-            nonce_key = hmac.digest(self.backend.nodes.key.encode(), b"kindred/dpop-nonce/v1", "sha256")
-        self._state = State(Clock())
-        self._new_checker = partial(
-            Checker, self._state, derive_key(nonce_key), parse_origins(public_url), require_dpop
+        if is_first_use is not None and not callable(is_first_use):
+            raise ConfigurationError("is_first_use must be an async function of an id and a time in milliseconds")
+        own_key = hmac.digest(self.backend.nodes.key.encode(), b"kindred/dpop-nonce/v1", "sha256")
+        settings = CheckSettings(
+            nonce_key=derive_key(own_key if nonce_key is None else nonce_key),
+            is_nonce_key_fixed=nonce_key is not None,
+            public_urls=parse_public_urls(public_url),
+            require_dpop=require_dpop,
+            use_shared=SharedReplayCache(is_first_use).use if is_first_use else None,
         )
+        self._state = State(Clock())
+        self._checker = Checker(self._state, settings)
         self._follower = Follower(self.backend.nodes, self._state)
-        # A checker refuses other processes' nonces for its first seconds, so it must not wait for the first request.
-        self._checkers = {os.getpid(): self._new_checker()}
 
     @property
     def is_ready(self) -> bool:
-        """Whether the keys and all revocations have arrived. It stays true during an outage."""
+        """Whether the sessions of at least one region are accepted. It stays true for 24 hours of an outage."""
         return self._state.is_ready
+
+    @property
+    def revocations_age_ms(self) -> int | None:
+        """How old the revocations are by which sessions are accepted; None before the first have arrived."""
+        return self._state.age_ms
+
+    @contextmanager
+    def watch_session(self, session: Session) -> Iterator[asyncio.Event]:
+        """For a streamed response. The event is set when the session ends, is suspended or cannot be checked."""
+        refused = asyncio.Event()
+        if self._state.refusal(session.id):
+            refused.set()
+        task = asyncio.create_task(self._state.until_refused(session.id))
+        task.add_done_callback(lambda _: None if task.cancelled() else refused.set())
+        try:
+            yield refused
+        finally:
+            task.cancel()
 
     async def start(self) -> None:
         """Begins to follow the cluster, which the middleware does at startup. It may be called again.
@@ -65,9 +93,5 @@ class Kindred:
 
     async def checker(self) -> Checker:
         """For the middleware: like `start`, but a wrong configuration only leaves the checks undetermined."""
-        # A forked worker needs its own start time, or it would accept the proofs that its predecessor has seen.
-        process = os.getpid()
-        if process not in self._checkers:
-            self._checkers[process] = self._new_checker()
         await self._follower.start()
-        return self._checkers[process]
+        return self._checker

@@ -2,6 +2,7 @@
 
 import base64
 import re
+import time
 from collections.abc import Mapping
 
 from standardwebhooks import Webhook, WebhookVerificationError
@@ -12,6 +13,8 @@ from .fields import parse_object
 from .settings import read_setting
 
 SECRET_BYTES_MIN = 24
+# The library's limit for the age of a delivery.
+_TOLERANCE_S = 300
 
 
 def verify_webhook(body: bytes, headers: Mapping[str, str], secret: str | None = None) -> Event:
@@ -33,14 +36,20 @@ class WebhookVerifier:
                 break
             except (WebhookVerificationError, UnicodeError) as error:
                 if webhook is self._webhooks[-1]:
-                    raise WebhookError(
-                        f"the webhook cannot be verified ({error}); check the secret and the clock, and pass the raw "
-                        "body"
-                    ) from error
+                    raise WebhookError(f"the webhook cannot be verified ({error}); {_advice(headers)}") from error
         try:
             return parse_event(parse_object(body))
         except ValueError as error:
             raise WebhookError(f"the webhook is signed, but is not an event of Kindred: {error}") from error
+
+
+def _advice(headers: Mapping[str, str]) -> str:
+    sent = next((value for name, value in headers.items() if name.lower() == "webhook-timestamp"), "")
+    ahead_s = round(int(sent) - time.time()) if re.fullmatch("[0-9]{1,15}", sent) else 0
+    if abs(ahead_s) < _TOLERANCE_S:
+        return "check the secret, and pass the raw body"
+    offset = f"{abs(ahead_s)} s {'ahead of' if ahead_s > 0 else 'behind'} this machine's clock"
+    return f"its timestamp is {offset}, and the limit is {_TOLERANCE_S} s; check this clock and those of the nodes"
 
 
 def _decode_secret(text: str) -> bytes:

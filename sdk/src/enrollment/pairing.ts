@@ -52,7 +52,7 @@ export async function runPairing(
   } catch (error) {
     if (signal.aborted || !(error instanceof KindredError) || hasReason(error, 'STORAGE_FAILED')) throw error;
     // A ticket that was displayed may be approved by now, and only its watch gets the envelope.
-    if (error.reason === 'SIGNER_FAILED' && (!isNew || ctx.live.value.pairing)) throw error;
+    if (hasReason(error, 'SIGNER_FAILED', 'UNREACHABLE') && (!isNew || ctx.live.value.pairing)) throw error;
     const { account, session } = error.metadata;
     if (error.reason === 'DEVICE_KEY_ALREADY_LINKED' && account && session) {
       // An earlier ticket linked this key, and the device missed its outcome.

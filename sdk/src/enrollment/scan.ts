@@ -132,8 +132,9 @@ class Decision {
       const { session, policyVersion } = required(reply.receipt, 'receipt');
       return { id: hex(session), policyVersion: Number(policyVersion) || undefined };
     } catch (error) {
-      // The signer may have refused the retry of an attempt that took effect.
-      if (error instanceof KindredError && !error.retryable && error.reason !== 'SIGNER_FAILED') this.#sent = undefined;
+      // The signer or a proxy may have refused the retry of an attempt that took effect.
+      const isFinal = error instanceof KindredError && !error.retryable;
+      if (isFinal && !['SIGNER_FAILED', 'UNREACHABLE'].includes(error.reason)) this.#sent = undefined;
       throw error;
     }
   }

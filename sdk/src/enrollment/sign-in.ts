@@ -40,12 +40,13 @@ export async function startSignIn(
   }
 }
 
-/** If the session has ended, the renewal stores its tombstone. */
+/** If the session has ended, the renewal stores its tombstone. Throws if this device cannot use the session. */
 async function refreshSession(ctx: Context, tokens: Tokens, signal: AbortSignal): Promise<void> {
   if ((await ctx.store.reload()).phase.kind !== 'linked') return;
   try {
     await new Scope([signal], SESSION_CHECK_MS).run((signal) => tokens.renewNow(new Identity(ctx), signal));
   } catch (error) {
-    if (signal.aborted || !(error instanceof KindredError) || error.reason === 'CLUSTER_MISMATCH') throw error;
+    const isUnusable = hasReason(error, 'CLUSTER_MISMATCH', 'SIGNER_FAILED', 'STORAGE_FAILED', 'PROOF_INVALID');
+    if (signal.aborted || !(error instanceof KindredError) || isUnusable) throw error;
   }
 }

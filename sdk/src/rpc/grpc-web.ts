@@ -7,7 +7,14 @@ import type { Bytes } from '../encoding/bytes.js';
 import { invalid, KindredError, messageOf } from '../errors.js';
 import type { Fetch } from '../types.js';
 import { frameReader, type ReadBody, toFrame } from './frames.js';
-import { fromIntermediary, fromStatus, type StatusFields, type TombstoneType, unreachable } from './status.js';
+import {
+  fromIntermediary,
+  fromStatus,
+  type StatusFields,
+  type TombstoneType,
+  tooLarge,
+  unreachable,
+} from './status.js';
 
 export interface Reply<M extends DescMethod> {
   headers: Headers;
@@ -58,7 +65,9 @@ export class Transport {
       const read = this.#reader(response, signal);
       const isTrailersOnly = this.#isOk(response.headers);
       const isGrpc = isTrailersOnly || response.headers.get('content-type')?.startsWith('application/grpc');
-      if (!isGrpc || response.status !== 200) throw fromIntermediary(response, url);
+      if (!isGrpc || response.status !== 200) {
+        throw tooLarge(response, url, headers, body) ?? fromIntermediary(response, url);
+      }
       return { headers: response.headers, messages: this.#messages(method, read, isTrailersOnly, signal) };
     } catch (error) {
       throw this.#typed(error, signal);

@@ -12,6 +12,8 @@ export type TombstoneType = typeof TombstoneSchema;
 export type StatusFields = Headers | Map<string, string>;
 
 const GRPC_UNKNOWN = 2;
+/** The usual proxies all accept a header of this size. */
+const HEADER_BYTES_SAFE = 4_096;
 
 const TRANSIENT: ErrorReason[] = [
   'OUTCOME_UNKNOWN',
@@ -72,13 +74,22 @@ function networkAdvice(code: string | undefined, cause: unknown): string {
   return 'check the network and the URL, and try again';
 }
 
+/** A proxy's refusal of a request's size, which a retry cannot change. NGINX answers a long header with 400. */
+export function tooLarge({ status }: Response, url: string, headers: Headers, body: Uint8Array) {
+  const tokenBytes = headers.get('authorization')?.length ?? 0;
+  if (status !== 413 && status !== 431 && !(status === 400 && tokenBytes > HEADER_BYTES_SAFE)) return undefined;
+  const size = status === 413 ? `a body of ${body.length}` : `an Authorization header of ${tokenBytes}`;
+  const cause = `the request, with ${size} bytes, is too large`;
+  const advice = `${url} answered HTTP ${status}: ${cause}; shorten it, or raise the proxy's limit`;
+  return new KindredError('UNREACHABLE', advice, { metadata: { http_status: String(status) } });
+}
+
 /** An HTTP response that is not the gateway's. The call is retried, because a proxy's fault may pass. */
 export function fromIntermediary({ status, headers, redirected }: Response, url: string): KindredError {
   const type = /^[\w.+-]+\/[\w.+-]+/.exec(headers.get('content-type') ?? '')?.[0] ?? 'no content type';
   const cause = (): string => {
     if (status >= 500 && status !== 511) return 'a proxy cannot reach the gateway; try again later';
     if (status === 429) return 'a proxy limits the rate of requests; try again later';
-    if (status === 413) return "the request is too large for a proxy; its operator must raise the proxy's limit";
     if ([401, 403, 407].includes(status)) return 'a proxy or firewall refuses the request; ask its operator';
     if (status === 511 || redirected) return 'the network may want you to sign in first; open any web page';
     return "check the URL, and that the site's proxy forwards /kindred. paths to the gateway";

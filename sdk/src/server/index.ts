@@ -9,5 +9,7 @@ export type { Role, Session } from './checks/verdict.js';
 export { createKindredServer, type KindredServer } from './kindred-server.js';
 export type { FetchHandler, Middleware } from './middleware.js';
 export type { ServerOptions } from './options.js';
+export type { IsFirstUse } from './shared-replay.js';
 export type { ServerSocket } from './sockets.js';
+export type { SessionWatch } from './watches.js';
 export { verifyWebhook, type WebhookBody, WebhookError, type WebhookHandler, type WebhookHeaders } from './webhooks.js';

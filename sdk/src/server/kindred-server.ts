@@ -17,7 +17,9 @@ import type { JsonObject } from './json.js';
 import { STARTUP_WAIT_MS } from './limits.js';
 import { type FetchHandler, fetchMiddleware, type Middleware, nodeMiddleware, urlOf } from './middleware.js';
 import { readOptions, type ServerOptions } from './options.js';
+import { sharedReplayCache } from './shared-replay.js';
 import { type ServerSocket, Sockets } from './sockets.js';
+import { type SessionWatch, Watches } from './watches.js';
 import {
   verifyWebhook,
   type WebhookBody,
@@ -35,6 +37,7 @@ export function createKindredServer(options: ServerOptions = {}): KindredServer 
 export class KindredServer {
   readonly #lifetime = new Scope([]);
   readonly #state = new SessionState(SYSTEM_CLOCK);
+  readonly #watches: Watches;
   readonly #admitted = new WeakSet<IncomingMessage>();
   readonly #transport: Transport;
   readonly #checker: Checker;
@@ -50,10 +53,17 @@ export class KindredServer {
     this.#webhookSecret = options.webhookSecret;
     this.#onError = options.onError ?? ((error) => console.error(`kindred: ${error.message}`));
     this.#transport = new Transport(settings);
-    this.#checker = new Checker(this.#state, settings, SYSTEM_CLOCK);
-    this.#sockets = new Sockets(this.#checker, this.#state);
-    const onSessions = (ids: string[]) => this.#sockets.review(ids);
+    const useShared = options.isFirstUse && sharedReplayCache(options.isFirstUse, this.#onError);
+    this.#checker = new Checker(this.#state, { ...settings, useShared });
+    this.#watches = new Watches(this.#state);
+    this.#sockets = new Sockets(this.#checker, this.#watches);
+    const onSessions = (ids: string[]) => this.#watches.review(ids);
     this.#follower = new Follower(this.#transport, this.#state, { onSessions, onError: this.#onError });
+  }
+
+  /** How old the revocations are by which sessions are accepted; undefined before the first have arrived. */
+  get revocationsAgeMs(): number | undefined {
+    return this.#state.ageMs;
   }
 
   /** A middleware that sets `request.kindred`, or answers as the sidecar does. */
@@ -73,7 +83,14 @@ export class KindredServer {
    * after closing it. Add message listeners only once this has returned a session.
    */
   webSocket(socket: ServerSocket, request: IncomingMessage): Promise<Session | undefined> {
-    return this.#sockets.admit(socket, urlOf(request), this.#start());
+    void this.#start();
+    return this.#sockets.admit(socket, urlOf(request), () => this.#caughtUp());
+  }
+
+  /** For a streamed response, which should end with its session. */
+  watchSession(session: Session): SessionWatch {
+    if (typeof session?.id !== 'string') throw invalid('session', 'that of a checked request, such as request.kindred');
+    return this.#watches.watch(session.id);
   }
 
   /** An Express route that verifies a delivery, awaits the handler and answers. It must precede body parsers. */
@@ -132,7 +149,7 @@ export class KindredServer {
     this.#lifetime.end(new KindredError('CLOSED', 'the server was closed; create another'));
     await this.#following;
     this.#state.invalidate();
-    this.#sockets.close();
+    this.#watches.close();
     this.#transport.close();
   }
 
@@ -143,9 +160,14 @@ export class KindredServer {
     return (this.#started ??= this.#follower.ready([signal], STARTUP_WAIT_MS).catch(() => {}));
   }
 
+  async #caughtUp(): Promise<void> {
+    await this.#start();
+    await this.#follower.caughtUp();
+  }
+
   #check(): (request: HttpRequest) => Promise<HttpAnswer> {
-    const started = this.#start();
-    return (request) => started.then(() => this.#checker.checkHttp(request));
+    void this.#start();
+    return (request) => this.#caughtUp().then(() => this.#checker.checkHttp(request));
   }
 
   #call(name: string, body: object, options: CallOptions = {}): Promise<JsonObject> {

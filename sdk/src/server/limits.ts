@@ -12,9 +12,17 @@ export const NONCE_TTL_MS = 300_000;
 export const NONCE_TTL_MS_MIN = 10_000;
 /** How far the clock of another process may be ahead. */
 export const NONCE_SKEW_MS_MAX = 5_000;
+/** How far the clock of nonces may be from the node's before it is set. Smaller differences are network delay. */
+export const NONCE_CLOCK_TOLERANCE_MS = 1_000;
+/** The largest step of that clock after which no expired proof can be used again. */
+export const NONCE_CLOCK_STEP_MS_MAX = 60_000;
 export const NONCE_KEY_BYTES_MIN = 32;
 export const PROOFS_MAX = 1_000_000;
 export const RETRY_AFTER_S = 1;
+/** The longest URL that a refusal quotes. */
+export const QUOTED_URL_CHARS_MAX = 200;
+/** The deadline of the app's `isFirstUse`. */
+export const FIRST_USE_TIMEOUT_MS = 2_000;
 
 // The backend API.
 export const CONNECT_TIMEOUT_MS = 3_000;
@@ -30,6 +38,13 @@ export const RECONNECT_MS_MAX = 2_000;
 export const MESSAGE_BYTES_MAX = 1024 * 1024;
 /** How long after the start checks wait for the first revocations, before they answer UNDETERMINED. */
 export const STARTUP_WAIT_MS = 2_000;
+/** A process that has not run for this long counts as paused. */
+export const PAUSE_MS_MIN = 2_000;
+/** How long after a pause checks wait for the missed revocations, before the cluster counts as down. */
+export const CATCH_UP_MS_MAX = 10_000;
+/** The rest of that wait once every node has failed. The network may return later than the process. */
+export const CATCH_UP_RETRY_MS = 2_000;
+export const WEBHOOK_SECRET_BYTES_MIN = 24;
 
 // WebSockets.
 export const SOCKET_PROOF_TIMEOUT_MS = 10_000;

@@ -2,8 +2,9 @@ import { createHmac } from 'node:crypto';
 import { invalid, type KindredError } from '../errors.js';
 import type { BackendSettings } from './backend/transport.js';
 import type { CheckSettings } from './checks/checker.js';
-import { parseOrigin } from './checks/url.js';
+import { parsePublicUrl } from './checks/url.js';
 import { NONCE_KEY_BYTES_MIN, PROOFS_MAX } from './limits.js';
+import type { IsFirstUse } from './shared-replay.js';
 
 export interface ServerOptions {
   /** The nodes' backend listeners, as a list or separated by commas. The default is `KINDRED_BACKEND_URL`. */
@@ -15,19 +16,21 @@ export interface ServerOptions {
   /** One or more `whsec_…` secrets, separated by white space. The default is `KINDRED_WEBHOOK_SECRET`. */
   webhookSecret?: string;
   /**
-   * The origins at which devices reach this app, such as `https://chat.example`. Set it behind a proxy. By default, a
-   * proof must name the request's own scheme and `Host`. Forwarding headers are never read.
+   * The URLs at which devices reach this app, such as `https://chat.example/api`. Set it behind a proxy. By default,
+   * a proof must name the request's own scheme and `Host`. Forwarding headers are never read.
    */
   publicUrl?: string | readonly string[];
   /** Whether to refuse bearer tokens, which anyone who copies them can use. The default is true. */
   requireDpop?: boolean;
-  /** A secret of at least 32 bytes, under which processes share DPoP nonces. The default derives from `backendKey`. */
+  /** A secret of at least 32 bytes, under which processes share DPoP nonces. By default, the cluster supplies it. */
   nonceKey?: string | Uint8Array;
+  /** A replay cache for all processes. Without it, each process accepts a captured request once. */
+  isFirstUse?: IsFirstUse;
   /** Told when a node cannot be followed, once for each URL and cause. The default writes to `console.error`. */
   onError?: (error: KindredError) => void;
 }
 
-const OPTIONS = 'backendUrl backendKey ca webhookSecret publicUrl requireDpop nonceKey onError'.split(' ');
+const OPTIONS = 'backendUrl backendKey ca webhookSecret publicUrl requireDpop nonceKey isFirstUse onError'.split(' ');
 
 /** Throws INVALID_REQUEST for a bad option. No message repeats a value, because it may be a misplaced key. */
 export function readOptions(options: ServerOptions): BackendSettings & CheckSettings {
@@ -44,14 +47,15 @@ export function readOptions(options: ServerOptions): BackendSettings & CheckSett
   if (ca !== undefined && !String(ca).includes('-----BEGIN '))
     throw invalid('ca', 'the text of a PEM file, not a path');
   if (typeof requireDpop !== 'boolean') throw invalid('requireDpop', 'true or false');
-  const origins = toList(options.publicUrl).map(parsePublicUrl);
+  if (!['function', 'undefined'].includes(typeof options.isFirstUse)) throw invalid('isFirstUse', 'a function');
   return {
     urls: [...new Set(urls)],
     key,
     ca,
     requireDpop,
-    origins,
+    publicUrls: toList(options.publicUrl).map(readPublicUrl),
     nonceKey: nonceKey(options, key),
+    isNonceKeyFixed: options.nonceKey !== undefined,
     proofsMax: PROOFS_MAX,
   };
 }
@@ -72,10 +76,10 @@ function invalidUrl(): KindredError {
   return invalid('backendUrl or KINDRED_BACKEND_URL', expected);
 }
 
-function parsePublicUrl(text: string): string {
-  const origin = parseOrigin(text);
-  if (origin) return origin;
-  throw invalid('publicUrl', 'http or https, a host, an optional port and no path, such as https://chat.example');
+function readPublicUrl(text: string): string {
+  const url = parsePublicUrl(text);
+  if (url) return url;
+  throw invalid('publicUrl', 'an http or https URL without a query, such as https://chat.example/api');
 }
 
 function nonceKey({ nonceKey: secret }: ServerOptions, backendKey: string): Uint8Array {

@@ -1,10 +1,10 @@
 // The server's half of the WebSocket check. A browser cannot set headers, so the first messages carry the proof.
 import { randomBytes } from 'node:crypto';
 import type { Checker } from './checks/checker.js';
-import type { SessionState } from './checks/state.js';
-import { isRefusal, noToken, type Outcome, type Refusal, type Session, UNDETERMINED } from './checks/verdict.js';
+import { isRefusal, noToken, type Outcome, type Refusal, type Session } from './checks/verdict.js';
 import { type JsonObject, parseObject } from './json.js';
 import { SOCKET_PROOF_BYTES_MAX, SOCKET_PROOF_TIMEOUT_MS } from './limits.js';
+import type { Watches } from './watches.js';
 
 const OPEN = 1;
 const CLOSE_CODES: Partial<Record<Refusal['verdict'], number>> = {
@@ -14,8 +14,6 @@ const CLOSE_CODES: Partial<Record<Refusal['verdict'], number>> = {
 };
 const CLOSE_CODE_OTHER = 4400;
 const NONCE_BYTES = 16;
-/** How often the end of the fail-static period is looked for. */
-const FRESHNESS_INTERVAL_MS = 1_000;
 
 /** The part of a `WebSocket` of the `ws` package that the check uses. */
 export interface ServerSocket {
@@ -30,62 +28,32 @@ export interface ServerSocket {
 /** Admits sockets, and closes them when their sessions are no longer accepted. */
 export class Sockets {
   readonly #checker: Checker;
-  readonly #state: SessionState;
-  readonly #bySession = new Map<string, Set<ServerSocket>>();
-  readonly #timer: NodeJS.Timeout;
+  readonly #watches: Watches;
 
-  constructor(checker: Checker, state: SessionState) {
+  constructor(checker: Checker, watches: Watches) {
     this.#checker = checker;
-    this.#state = state;
-    this.#timer = setInterval(() => state.isFresh || this.review(this.#bySession.keys()), FRESHNESS_INTERVAL_MS);
-    this.#timer.unref();
+    this.#watches = watches;
   }
 
-  /** The proof is checked once `started` has resolved. */
-  async admit(socket: ServerSocket, url: string, started: Promise<void>): Promise<Session | undefined> {
+  /** The proof is checked once `caughtUp` has resolved. */
+  async admit(socket: ServerSocket, url: string, caughtUp: () => Promise<void>): Promise<Session | undefined> {
     // Without a listener, one bad frame from anyone would end the process. `ws` closes the socket itself.
     socket.on('error', () => {});
     if (socket.readyState !== OPEN) return undefined;
     const nonce = randomBytes(NONCE_BYTES).toString('base64url');
     const { kindred, token, dpop } = (await ask(socket, { kindred: 'challenge', nonce })) ?? {};
-    await started;
+    await caughtUp();
     const isProof = kindred === 'proof' && typeof token === 'string' && typeof dpop === 'string';
     const outcome: Outcome = isProof ? await this.#checker.checkSocket(url, nonce, token, dpop) : noToken('DPoP');
     if (isRefusal(outcome)) return void refuse(socket, outcome);
     const { session } = outcome;
-    // A revocation may have been applied since the verdict. Later ones find the socket.
-    const refusal = this.#state.refusalOf(session.id);
-    if (refusal) return void refuse(socket, refusal);
     if (socket.readyState !== OPEN) return undefined;
-    this.#add(session.id, socket);
+    const stop = this.#watches.add(session.id, (refusal) => refuse(socket, refusal));
+    socket.on('close', stop);
+    // A revocation that was applied since the verdict has just closed it.
+    if (socket.readyState !== OPEN) return undefined;
     socket.send(JSON.stringify({ kindred: 'ready' }));
     return session;
-  }
-
-  /** Closes the sockets of those of these sessions that are no longer accepted. */
-  review(ids: Iterable<string>): void {
-    for (const id of ids) {
-      const sockets = this.#bySession.get(id);
-      const refusal = sockets && this.#state.refusalOf(id);
-      if (!refusal) continue;
-      this.#bySession.delete(id);
-      for (const socket of sockets) refuse(socket, refusal);
-    }
-  }
-
-  close(): void {
-    clearInterval(this.#timer);
-    for (const sockets of this.#bySession.values()) for (const socket of sockets) refuse(socket, UNDETERMINED);
-    this.#bySession.clear();
-  }
-
-  #add(id: string, socket: ServerSocket): void {
-    const sockets = this.#bySession.get(id) ?? new Set();
-    this.#bySession.set(id, sockets.add(socket));
-    socket.on('close', () => {
-      sockets.delete(socket);
-      if (this.#bySession.get(id)?.size === 0) this.#bySession.delete(id);
-    });
   }
 }
 

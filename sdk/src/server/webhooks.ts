@@ -5,10 +5,12 @@ import { invalid } from '../errors.js';
 import type { KindredEvent } from './backend/event-types.js';
 import { readBody } from './body.js';
 import { isObject, parseObject } from './json.js';
-import { MESSAGE_BYTES_MAX } from './limits.js';
+import { MESSAGE_BYTES_MAX, WEBHOOK_SECRET_BYTES_MIN } from './limits.js';
 import type { Middleware } from './middleware.js';
 
 const HEADERS = ['webhook-id', 'webhook-timestamp', 'webhook-signature'];
+/** The library's limit for the age of a delivery. */
+const TOLERANCE_S = 300;
 
 export type WebhookBody = string | Uint8Array | ArrayBuffer;
 
@@ -29,6 +31,8 @@ export function verifyWebhook(body: WebhookBody, headers: WebhookHeaders, secret
 
 export function webhookMiddleware(handler: WebhookHandler, secret: string | undefined): Middleware {
   const webhooks = verifiers(secret);
+  // An app whose secret is still a placeholder starts, and its deliveries fail.
+  if (webhooks.length === 0) process.emitWarning(invalidSecret().message);
   async function receive(request: IncomingMessage & { body?: unknown }, response: ServerResponse): Promise<void> {
     const refuse = (status: number, text: string) =>
       void response.writeHead(status, { 'content-type': 'text/plain', connection: 'close' }).end(`${text}\n`);
@@ -53,21 +57,33 @@ function verifiers(secret = process.env.KINDRED_WEBHOOK_SECRET ?? ''): Webhook[]
   try {
     // The nodes' secret file may have comments.
     const secrets = secret.replace(/#.*/g, '').trim().split(/\s+/);
-    return secrets.map((each) => new Webhook(each));
+    const webhooks = secrets.map((each) => new Webhook(each));
+    return webhooks.filter((_, at) => isLongEnough(secrets[at]!));
   } catch {
-    const expected = "the endpoint's whsec_… secret; `kindred dev --webhook URL` prints one";
-    throw invalid('webhookSecret or KINDRED_WEBHOOK_SECRET', expected);
+    throw invalidSecret();
   }
 }
 
+/** A label or a placeholder must not become a key that anyone can guess. */
+function isLongEnough(secret: string): boolean {
+  return Buffer.from(secret.replace(/^whsec_/, ''), 'base64').length >= WEBHOOK_SECRET_BYTES_MIN;
+}
+
+function invalidSecret(): Error {
+  const form = `whsec_ and the base64 of at least ${WEBHOOK_SECRET_BYTES_MIN} bytes`;
+  const expected = `the endpoint's secret, which is ${form}; \`kindred dev --webhook URL\` prints one`;
+  return invalid('webhookSecret or KINDRED_WEBHOOK_SECRET', expected);
+}
+
 function verify(webhooks: Webhook[], body: unknown, headers: WebhookHeaders): KindredEvent {
+  if (webhooks.length === 0) throw invalidSecret();
   if (typeof body !== 'string' && !(body instanceof Uint8Array)) {
     throw invalid('webhook body', 'the raw bytes; put the webhook route before body parsers such as express.json()');
   }
   const bytes = Buffer.from(body);
   const entries = Symbol.iterator in headers ? [...headers] : Object.entries(headers);
   const signed = entries.filter(([name, value]) => HEADERS.includes(name.toLowerCase()) && value !== undefined);
-  const values = Object.fromEntries(signed.map(([name, value]) => [name, String(value)]));
+  const values = Object.fromEntries(signed.map(([name, value]) => [name.toLowerCase(), String(value)]));
   let cause: WebhookVerificationError | undefined;
   for (const webhook of webhooks) {
     try {
@@ -78,8 +94,15 @@ function verify(webhooks: Webhook[], body: unknown, headers: WebhookHeaders): Ki
       cause = error;
     }
   }
-  const advice = "check the secret, this machine's clock, and that the body is unchanged";
+  const advice = adviceFor(Number(values['webhook-timestamp']));
   throw new WebhookError(`the webhook is not verified: ${cause?.message}; ${advice}`, { cause });
+}
+
+function adviceFor(sentS: number): string {
+  const aheadS = Math.round(sentS - Date.now() / 1_000);
+  if (!(Math.abs(aheadS) >= TOLERANCE_S)) return 'check the secret, and that the body is unchanged';
+  const offset = `${Math.abs(aheadS)} s ${aheadS > 0 ? 'ahead of' : 'behind'} this machine's clock`;
+  return `its timestamp is ${offset}, and the limit is ${TOLERANCE_S} s; check this clock and those of the nodes`;
 }
 
 function toEvent(body: Buffer): KindredEvent {

@@ -58,6 +58,7 @@ export function readCall<M extends DescMethod>(
   const { gateway } = me.ctx;
   const url = new URL(`${gateway.url}/${methodName(method)}`);
   let token: Token | undefined;
+  let refusedProofs = 0;
   return {
     method,
     async prepare(signal) {
@@ -71,6 +72,8 @@ export function readCall<M extends DescMethod>(
       if (metadata.dpop_nonce) gateway.dpopNonce = metadata.dpop_nonce;
       if (reason === 'NONCE_STALE') return Boolean(metadata.dpop_nonce);
       if (reason !== 'PROOF_INVALID' || !token) return false;
+      // A new token cannot cure a refused proof. One new proof can, if a proxy has sent the first twice.
+      if (metadata.credential === 'dpop') return ++refusedProofs === 1;
       // Renewal also corrects the clock and picks up a rotated key.
       await tokens.renew(me, token.jwt, signal);
       return true;
@@ -161,7 +164,7 @@ async function fetchOne(
         const outdated = token.jwt;
         token = await me.ctx.run({ signal }, (signal) => tokens.renew(me, outdated, signal));
       } catch (error) {
-        if (error instanceof KindredError && error.retryable) return response;
+        if (error instanceof KindredError && (error.retryable || error.reason === 'UNREACHABLE')) return response;
         await response.body?.cancel();
         throw error;
       }

@@ -47,7 +47,8 @@ async function finish(me: Identity, signal: AbortSignal, { isNew = false } = {})
       if (!mayBeSent) await me.update({ rotation: undefined });
       throw error;
     }
-    if (!(error instanceof KindredError) || error.retryable || signal.aborted) throw error;
+    if (!(error instanceof KindredError) || error.retryable || error.reason === 'UNREACHABLE' || signal.aborted)
+      throw error;
     // An earlier attempt may have succeeded, and its stored reply may have expired since.
     if (!(await isAccepted(me, rotation.key, signal))) {
       // If neither key works, the cluster has lost data, and either may be needed to restore the session.

@@ -2,7 +2,7 @@ import { Scope } from '../concurrency/abort.js';
 import type { DeviceKey } from '../crypto/keys.js';
 import { argumentsOf } from '../encoding/arguments.js';
 import { hex } from '../encoding/bytes.js';
-import { KindredError } from '../errors.js';
+import { hasReason, KindredError, withAdvice } from '../errors.js';
 import { Session } from '../gen/kindred/session/v1/session_pb.js';
 import { CLOCK_TOLERANCE_MS } from '../limits.js';
 import { required } from '../rpc/status.js';
@@ -14,6 +14,8 @@ import type { Identity } from './identity.js';
 const RENEWAL_WAIT_MS = 3_000;
 /** How long callers then get the older token without waiting again. */
 const RENEWAL_PAUSE_MS = 20_000;
+const KEY_REPLACED =
+  'the cluster has another key for this session, as after a restored backup; call reset, and link or sign in again';
 
 export interface Token extends StoredToken {
   session: string;
@@ -43,7 +45,8 @@ export class Tokens {
     try {
       return await new Scope([signal], RENEWAL_WAIT_MS).run((limited) => this.renew(me, token.jwt, limited));
     } catch (error) {
-      const canFallBack = error instanceof KindredError && (error.retryable || error.reason === 'ACCOUNT_LOCKED');
+      const canFallBack =
+        error instanceof KindredError && (error.retryable || hasReason(error, 'ACCOUNT_LOCKED', 'UNREACHABLE'));
       if (signal.aborted || !canFallBack) throw error;
       this.#pausedUntilMs = performance.now() + Math.max(RENEWAL_PAUSE_MS, error.retryAfterMs ?? 0);
       return token;
@@ -99,6 +102,9 @@ export class Tokens {
         if (hex(proof.deviceKey) !== key.publicKey) key = me.key;
         return { proof, deviceWallMs: BigInt(Math.max(1, Date.now())), homeRegion: me.homeRegion, token: last };
       },
+    }).catch((error: unknown) => {
+      // With the other key of a rotation, or with a token that is unreadable for now, the session may yet work.
+      throw hasReason(error, 'PROOF_INVALID') && last && !me.phase.rotation ? withAdvice(error, KEY_REPLACED) : error;
     });
     const receivedMs = performance.now();
     const stored = await toStoredToken(required(reply.token, 'token'), me.id, key);

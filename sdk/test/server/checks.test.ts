@@ -3,11 +3,9 @@ import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { toFeedLine } from '../../src/server/backend/feed-lines.js';
 import { parseNdjson } from '../../src/server/backend/ndjson.js';
-import { steadyWallClock } from '../../src/server/checks/clock.js';
-import { Nonces } from '../../src/server/checks/nonces.js';
 import { ReplayCache } from '../../src/server/checks/replay.js';
 import { parseSubject } from '../../src/server/checks/token.js';
-import { isSameUrl, requestUrl } from '../../src/server/checks/url.js';
+import { expectedUrls, normalizeUrl, parsePublicUrl, requestUrl } from '../../src/server/checks/url.js';
 import { DAY_MS, PROPERTY, vector, vectorChecker } from './support.js';
 
 describe('the NDJSON parser', () => {
@@ -75,6 +73,8 @@ test('an unknown feed line is ignored, and a malformed one is an error', () => {
     { type: 'suspended', sessions: [] },
     { type: 'keys', issuer: 'a', keys: [null] },
     { type: 'checkpoint', cursor: '', now_ms: 1, sync: { newest_age_ms: 0 } },
+    { type: 'checkpoint', cursor: '', now_ms: 1, partial_sync: { oldest_age_ms: 0, newest_age_ms: 0 } },
+    { type: 'checkpoint', cursor: '', now_ms: 1, nonce_keys: [''] },
   ];
   for (const line of malformed) expect(() => toFeedLine(line)).toThrow(`a line of type ${line.type} is malformed`);
 });
@@ -125,6 +125,21 @@ test('two Authorization headers count as none, and concurrent uses of a proof ad
   expect(answers.filter((answer) => 'session' in answer)).toHaveLength(1);
 });
 
+const isSameUrl = (htu: string, requested: string, publicUrls: string[]) =>
+  expectedUrls(requested, publicUrls).includes(normalizeUrl(htu)!);
+
+test.each([
+  ['/api/me', '/me', true],
+  ['/api/me', '/api/me', true],
+  ['/api', '/', true],
+  ['/me', '/me', false],
+  ['/apix', '/apix', false],
+  ['/other/me', '/me', false],
+])('under the prefix /api, a proof for %s fits a request for %s: %s', (signed, requested, fits) => {
+  const publicUrls = [parsePublicUrl('https://chat.example/api/')!];
+  expect(isSameUrl(`https://chat.example${signed}`, `http://pod${requested}`, publicUrls)).toBe(fits);
+});
+
 test('a Host header cannot hide the path, and public origins replace only the origin', () => {
   for (const host of ['chat.example/inbox?', 'chat.example/inbox#', 'ann@chat.example', '']) {
     expect(isSameUrl('http://chat.example/inbox', requestUrl('http', host, '/admin'), [])).toBe(false);
@@ -167,20 +182,6 @@ describe('the replay cache', () => {
     expect([use('c', 10_001, 10_001), use('d', 0, 10_001)?.reason]).toEqual([undefined, 'DPOP_NONCE_STALE']);
     for (let nowMs = 30_000; nowMs < 900_000; nowMs += 20_000) expect(use(`${nowMs}`, nowMs, nowMs)).toBeUndefined();
   });
-});
-
-test("a process accepts another's nonce only if no predecessor can have accepted it", () => {
-  const secret = Buffer.alloc(32);
-  const [old, restarted] = [new Nonces(secret, 0), new Nonces(secret, 60_000)];
-  expect(restarted.verify(old.issue(65_000), 66_000)).toMatchObject({ reason: 'DPOP_NONCE_STALE' });
-  expect(restarted.verify(old.issue(65_001), 66_000)).toEqual({ issuedMs: 65_001 });
-  expect(restarted.verify(restarted.issue(60_000), 66_000)).toEqual({ issuedMs: 60_000 });
-});
-
-test('the clock of nonces does not step back', () => {
-  const walls = [1_000, 500, 2_000];
-  const nowMs = steadyWallClock({ wallMs: () => walls.shift()!, monotonicMs: () => 7.5 });
-  expect([nowMs(), nowMs(), nowMs()]).toEqual([1_000, 1_000, 2_000]);
 });
 
 describe('the state', () => {

@@ -146,6 +146,32 @@ describe('token checks', () => {
     await expect(connect(laptop, url)).rejects.toMatchObject({ reason: 'SIGNED_OUT' });
   });
 
+  test("a stream's signal aborts when its session ends, and the replay hook sees each proof", async () => {
+    const proofs: string[] = [];
+    const { kindred, routes } = await startApp({ isFirstUse: (id) => proofs.push(id) });
+    const { phone, laptop, id } = await pair();
+    const sessions = await Promise.all([laptop, phone].map(async (device) => (await device.fetch(routes[0])).json()));
+    const [ended, spared] = sessions.map((session) => kindred.watchSession(session));
+    const stopped = kindred.watchSession(sessions[0]);
+    stopped.stop();
+    await phone.unlink(id);
+    await expect.poll(() => ended.signal.reason).toMatchObject({ reason: 'SIGNED_OUT' });
+    const late = kindred.watchSession(sessions[0]);
+    expect([spared, stopped, late].map(({ signal }) => signal.aborted)).toEqual([false, false, true]);
+    expect(new Set(proofs).size).toBe(2);
+  });
+
+  test('a socket is opened with a list of subprotocols, as Chromium needs', async () => {
+    const [{ url }, { phone }] = await Promise.all([startApp(), pair()]);
+    class Strict extends WebSocket {
+      constructor(url: string, protocols?: string | string[], options?: object) {
+        expect(protocols).toEqual([]);
+        super(url, protocols, options);
+      }
+    }
+    expect((await openWebSocket(phone, url, { WebSocket: Strict })).protocol).toBe('');
+  });
+
   test("Node's own WebSocket gets the app's first message, and reports a failed upgrade", async () => {
     const [{ url }, { account, phone }] = await Promise.all([startApp(), pair()]);
     const socket = await openWebSocket(phone, url);
@@ -204,13 +230,16 @@ describe('token checks', () => {
   test('only publicUrl names the origin, and a refusal does not sign the device out', async () => {
     const [direct, { phone }] = await Promise.all([startApp(), pair()]);
     const proxied = await startApp({ publicUrl: ['https://other.example', 'https://chat.example/'] });
-    const reasonAt = async (url: string) => {
+    const adviceAt = async (url: string) => {
       const nonce = (await fetch(`${url}/express`)).headers.get('dpop-nonce');
       const signed = await phone.authorize('GET', 'https://chat.example/express', { nonce });
       const headers = { ...signed, 'x-forwarded-proto': 'https', 'x-forwarded-host': 'chat.example' };
-      return (await (await fetch(`${url}/express`, { headers })).json()).reason;
+      return (await (await fetch(`${url}/express`, { headers })).json()).advice;
     };
-    expect([await reasonAt(proxied.url), await reasonAt(direct.url)]).toEqual([undefined, 'DPOP_URL']);
+    expect(await adviceAt(proxied.url)).toBeUndefined();
+    expect(await adviceAt(direct.url)).toContain(
+      `https://chat.example/express, but the request is for ${direct.url}/express;`,
+    );
     const refusal = { reason: 'PROOF_INVALID', metadata: { close_reason: 'PROOF_INVALID DPOP_URL' } };
     await expect(connect(phone, proxied.url)).rejects.toMatchObject(refusal);
     expect(phone.state.status).toBe('linked');

@@ -45,7 +45,8 @@ test.each<[ServerOptions, string]>([
   [{ backendUrl: `http://app:${backendKey}@localhost` }, 'KINDRED_BACKEND_URL'],
   [{ backendKey: `app ${backendKey}` }, 'without its name'],
   [{ ca: 'tls/ca.pem' }, 'not a path'],
-  [{ publicUrl: 'https://chat.example/api' }, 'no path'],
+  [{ publicUrl: 'https://chat.example/api?a' }, 'without a query'],
+  [{ isFirstUse: {} as never }, 'a function'],
   [{ nonceKey: 'short' }, 'at least 32 bytes'],
   [{ requireDpop: 'false' as never }, 'true or false'],
   [{ publicURL: '' } as never, 'option publicURL'],
@@ -110,6 +111,51 @@ describe('following', () => {
     const { kindred, errors } = create({ backendUrl: [silent.url, healthy.url], backendKey });
     await kindred.ready();
     expect(errors[0]).toContain('silent');
+  });
+
+  /** Follows a node, and returns the status for the token of a vector. */
+  async function follow(...replies: Reply[]) {
+    const node = await scripted(...replies);
+    const { kindred, errors } = create({ backendUrl: node.url, backendKey, requireDpop: false });
+    const handler = kindred.fetch(() => new Response());
+    await expect.poll(() => node.requests.length).toBeGreaterThan(1);
+    const status = async (name: string) => {
+      const { url, token } = vector(name);
+      return (await handler(new Request(url, { headers: { authorization: `Bearer ${token}` } }))).status;
+    };
+    return { kindred, errors, status };
+  }
+  const silence: Reply = () => {};
+
+  test.each([
+    ['waits for the missed revocations', [lines(revoked, checkpoint('2'))], 401],
+    ['takes one broken connection for no outage', [hangUp, lines(revoked, checkpoint('2'))], 401],
+    ['uses the old revocations in an outage', [hangUp, hangUp], 200],
+  ])('after a pause, a check %s', async (_, replies, expected) => {
+    const { status } = await follow(lines(keys, checkpoint('1')), silence, ...replies);
+    const { now } = Date;
+    const clock = vi.spyOn(Date, 'now').mockImplementation(() => now() + 60_000);
+    onTestFinished(() => clock.mockRestore());
+    expect(await status('revoked')).toBe(expected);
+  });
+
+  test('accepts no session while its key is refused', async () => {
+    const refused = reply(401, { reason: 'CALLER_NOT_ALLOWED', message: 'unknown key', retryable: false });
+    let isRestored = false;
+    const answer: Reply = (response) => (isRestored ? lines(checkpoint('2')) : refused)(response);
+    const { kindred, status } = await follow(lines(keys, checkpoint('1', 5_000)), ...Array(40).fill(answer));
+    await expect.poll(() => status('POST')).toBe(503);
+    await expect(kindred.ready()).rejects.toThrow('unknown key');
+    expect(kindred.revocationsAgeMs).toBeGreaterThanOrEqual(5_000);
+    isRestored = true;
+    await expect.poll(() => status('POST')).toBe(200);
+  });
+
+  test('serves the regions whose revocations it has', async () => {
+    const { sync, ...line } = checkpoint('1');
+    const { kindred, status } = await follow(lines(keys, { ...line, partial_sync: { ...sync, regions: ['eu'] } }));
+    await kindred.ready();
+    expect([await status('POST'), await status('second region')]).toEqual([200, 503]);
   });
 
   test('is UNDETERMINED until a checkpoint has a sync', async () => {
@@ -188,9 +234,21 @@ describe('webhooks', () => {
     expect(() => verifyWebhook(body, sign(), other)).toThrow(WebhookError);
     expect(() => verifyWebhook(`${body} `, sign(), secret)).toThrow(WebhookError);
     expect(() => verifyWebhook(body, {}, secret)).toThrow(WebhookError);
-    expect(() => verifyWebhook(body, sign(body, new Date(0)), secret)).toThrow('too old');
+    expect(() => verifyWebhook(body, sign(body, new Date(0)), secret)).toThrow(/too old.* \d+ s behind/);
     expect(() => verifyWebhook('{', sign('{'), secret)).toThrow('not a Kindred event');
     for (const bad of ['', 'whsec_!']) expect(() => verifyWebhook(body, sign(), bad)).toThrow('KINDRED_WEBHOOK_SECRET');
+  });
+
+  test('a label or a placeholder is no secret', () => {
+    const forged = { ...sign(), 'webhook-signature': '' };
+    forged['webhook-signature'] = new Webhook('prod').sign(
+      event.id,
+      new Date(+forged['Webhook-Timestamp'] * 1_000),
+      body,
+    );
+    expect(() => verifyWebhook(body, forged, 'prod')).toThrow('at least 24 bytes');
+    expect(() => verifyWebhook(body, forged, `prod ${secret}`)).toThrow(WebhookError);
+    expect(verifyWebhook(body, sign(), `prod ${secret}`)).toEqual(event);
   });
 
   test('the route answers 2xx only once the handler has succeeded', async () => {

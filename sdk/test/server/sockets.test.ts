@@ -4,6 +4,7 @@ import { createServer } from 'node:http';
 import { expect, onTestFinished, test, vi } from 'vitest';
 import { WebSocket, WebSocketServer } from 'ws';
 import { Sockets } from '../../src/server/sockets.js';
+import { Watches } from '../../src/server/watches.js';
 import { DAY_MS, serve, vector, vectorChecker } from './support.js';
 import { build, vectors } from './vectors.js';
 
@@ -11,19 +12,20 @@ const { url, session: id } = vector('POST');
 
 async function connect() {
   const { checker, state, ...controls } = await vectorChecker();
-  const sockets = new Sockets(checker, state);
+  const watches = new Watches(state);
+  const sockets = new Sockets(checker, watches);
   const server = createServer();
   const accepted = once(new WebSocketServer({ server }), 'connection') as Promise<[WebSocket]>;
   const client = new WebSocket(await serve(server));
-  onTestFinished(() => (sockets.close(), client.terminate()));
+  onTestFinished(() => (watches.close(), client.terminate()));
   const closed = once(client, 'close').then(([code, reason]) => `${code} ${reason}`);
   const [socket] = await accepted;
   const admit = async () => {
-    const session = sockets.admit(socket, url, Promise.resolve());
+    const session = sockets.admit(socket, url, async () => {});
     const { nonce } = JSON.parse((await once(client, 'message'))[0]);
     return { session, nonce };
   };
-  return { ...controls, state, sockets, socket, client, closed, admit };
+  return { ...controls, state, watches, socket, client, closed, admit };
 }
 
 function proof(nonce: string, token = {}): string {
@@ -71,11 +73,11 @@ test('a frame that is not valid closes only its socket', async () => {
 });
 
 test('a suspension closes a socket, and the app gets no message after that', async () => {
-  const { state, sockets, socket, client, closed } = await admitted();
+  const { state, watches, socket, client, closed } = await admitted();
   const onMessage = vi.fn();
   socket.on('message', onMessage);
   await state.apply({ type: 'suspended', source: 1, sessions: [{ id: id!, keep_ms: 1_000 }] });
-  sockets.review([id!]);
+  watches.review([id!]);
   client.send('late');
   await once(socket, 'close');
   expect(await closed).toBe('4403 SUSPENDED');
@@ -83,10 +85,10 @@ test('a suspension closes a socket, and the app gets no message after that', asy
 });
 
 test('a socket outlives its token, but not the fail-static period', async () => {
-  const { clock, checkpoint, sockets, socket, closed } = await admitted();
+  const { clock, checkpoint, watches, socket, closed } = await admitted();
   clock.ms += 2 * DAY_MS;
   await checkpoint(0);
-  sockets.review([id!]);
+  watches.review([id!]);
   expect(socket.readyState).toBe(WebSocket.OPEN);
   clock.ms += DAY_MS;
   expect(await closed).toBe('1013 UNDETERMINED');

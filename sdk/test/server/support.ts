@@ -42,7 +42,8 @@ export async function vectorChecker({ sync_age_ms = 0, require_dpop = true } = {
   const clock = { ms: 0, monotonicMs: () => clock.ms, wallMs: () => vectors.now_ms - DAY_MS + clock.ms };
   const state = new SessionState(clock);
   const nonceKey = Buffer.from(vectors.nonce_key, 'hex');
-  const checker = new Checker(state, { requireDpop: require_dpop, origins: [], nonceKey, proofsMax: 8 }, clock);
+  const settings = { requireDpop: require_dpop, publicUrls: [], nonceKey, isNonceKeyFixed: false, proofsMax: 8 };
+  const checker = new Checker(state, settings);
   const checkpoint = (oldest_age_ms: number, newest_age_ms = oldest_age_ms) =>
     state.apply({ type: 'checkpoint', cursor: '', now_ms: clock.wallMs(), sync: { oldest_age_ms, newest_age_ms } });
   clock.ms = DAY_MS;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, stream};
-use kindred_core::id::RegionKeyId;
+use kindred_core::id::{RegionKeyId, ShardId};
 use kindred_wire::convert::Invalid;
 use kindred_wire::pb::edge::v1 as edge;
 use kindred_wire::pb::edge::v1::keys_client::KeysClient;
@@ -31,7 +31,7 @@ use self::progress::Progress;
 use crate::cluster::{Actor, Cluster, reply};
 use crate::keys::Backend;
 use crate::limits::STREAM_DURATION;
-use crate::pb;
+use crate::{ApiKeys, BackendApi, SecretFile, pb};
 
 /// Also the shortest life of a stream, which limits how often a client calls.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
@@ -41,6 +41,8 @@ const KEYS_TIMEOUT: Duration = Duration::from_secs(2);
 struct Follower {
     cluster: Cluster,
     actor: Actor,
+    backend: Backend,
+    keys: SecretFile<ApiKeys>,
     feed: Feed,
     /// `None` once the feed has ended, as it does when a shard is added or removed.
     replies: Option<Streaming<edge::WatchReply>>,
@@ -53,11 +55,12 @@ struct Follower {
 
 /// Starts a stream, each of whose items is some lines.
 pub(crate) async fn start(
-    cluster: &Cluster,
+    api: &BackendApi,
     backend: &Backend,
     request: pb::FollowRequest,
     closing: CancellationToken,
 ) -> Result<BoxStream<'static, Vec<Value>>, Failure> {
+    let cluster = &api.cluster;
     let actor = Actor::reading(backend);
     let mut progress = resume(cluster, request.cursor())?;
     let first = match progress.key_version {
@@ -74,10 +77,12 @@ pub(crate) async fn start(
     let request = actor.request(UnboundedReceiverStream::new(receiver));
     let replies = Some(reply(RevocationsClient::new(cluster.channel()).watch(request).await)?);
     let cluster = cluster.clone();
+    let backend = backend.clone();
+    let keys = api.options.keys.clone();
     let feed = Feed::new(progress);
     let started = Instant::now();
     let checkpoint_at = started + CHECKPOINT_INTERVAL;
-    let follower = Follower { cluster, actor, feed, replies, requests, started, checkpoint_at, closing };
+    let follower = Follower { cluster, actor, backend, keys, feed, replies, requests, started, checkpoint_at, closing };
     let rest = stream::unfold(Some(follower), |follower| async {
         let mut follower = follower?;
         let (lines, is_last) = follower.next().await;
@@ -140,11 +145,23 @@ impl Follower {
         if self.feed.announced_key_version > self.feed.progress.key_version {
             lines.extend(newer_keys(&self.cluster, &self.actor, &mut self.feed.progress).await);
         }
-        lines.push(self.feed.progress.checkpoint(self.cluster.env.clock.wall_ms()));
+        lines.push(self.checkpoint_line());
         let now = Instant::now();
         let earliest_end = self.started + CHECKPOINT_INTERVAL;
         self.checkpoint_at = if now < earliest_end { earliest_end } else { now + CHECKPOINT_INTERVAL };
         lines
+    }
+
+    fn checkpoint_line(&self) -> Value {
+        let shards = &self.cluster.shards;
+        let now_ms = self.cluster.env.clock.wall_ms();
+        let mut line = self.feed.progress.checkpoint(now_ms);
+        let is_down = |shard| shards.leader(ShardId(shard)).is_none();
+        if let Some(partial) = self.feed.progress.partial_sync(&shards.map(), is_down, now_ms) {
+            line["partial_sync"] = partial;
+        }
+        line["nonce_keys"] = json!(self.keys.current().nonce_keys(&self.backend));
+        line
     }
 }
 

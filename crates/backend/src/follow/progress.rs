@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::crypto::canonical::sha256;
 use kindred_wire::pb::session::v1::{Position, ShardPosition};
 use prost::Message as _;
@@ -72,11 +73,35 @@ impl Progress {
     pub(super) fn checkpoint(&self, now_ms: u64) -> Value {
         let mut line = json!({ "type": "checkpoint", "cursor": self.to_text(), "now_ms": now_ms });
         if let Some((oldest_ms, newest_ms)) = self.complete_ms() {
-            let [oldest, newest] = [oldest_ms, newest_ms].map(|complete_ms| now_ms.saturating_sub(complete_ms));
-            line["sync"] = json!({ "oldest_age_ms": oldest, "newest_age_ms": newest });
+            line["sync"] = ages(oldest_ms, newest_ms, now_ms);
         }
         line
     }
+
+    /// The regions whose shards are all complete, if the other shards are down. A client should wait for a shard that
+    /// is only slow, or it would report that it is ready and then refuse that shard's users.
+    pub(super) fn partial_sync(&self, map: &ShardMap, is_down: impl Fn(u32) -> bool, now_ms: u64) -> Option<Value> {
+        let mut missing = self.shards.iter().filter(|(_, progress)| progress.complete_ms.is_none());
+        if self.complete_ms().is_some() || !missing.all(|(shard, _)| is_down(*shard)) {
+            return None;
+        }
+        let mut regions = Vec::new();
+        let mut times = Vec::new();
+        for region in &map.regions {
+            let complete = region.shards.iter().map(|(shard, _)| self.shards.get(&shard.0)?.complete_ms);
+            if let Some(complete) = complete.collect::<Option<Vec<_>>>() {
+                regions.push(&region.name);
+                times.extend(complete);
+            }
+        }
+        let mut sync = ages(*times.iter().min()?, *times.iter().max()?, now_ms);
+        sync["regions"] = json!(regions);
+        Some(sync)
+    }
+}
+
+fn ages(oldest_ms: u64, newest_ms: u64, now_ms: u64) -> Value {
+    json!({ "oldest_age_ms": now_ms.saturating_sub(oldest_ms), "newest_age_ms": now_ms.saturating_sub(newest_ms) })
 }
 
 /// A cursor that was cut short could otherwise be valid, and would hide a shard.
@@ -101,6 +126,21 @@ mod tests {
         assert_eq!(progress.checkpoint(100)["sync"], json!({ "oldest_age_ms": 60, "newest_age_ms": 10 }));
         progress.set_shards(&[1, 3], 80);
         assert_eq!(progress.checkpoint(100)["sync"], json!({ "oldest_age_ms": 60, "newest_age_ms": 20 }));
+    }
+
+    #[test]
+    fn partial_sync_names_the_complete_regions_while_the_rest_is_down() {
+        let map = ShardMap::initial(&["eu".to_owned(), "ap".to_owned()], 2);
+        let mut progress = Progress::default();
+        progress.set_shards(&[100, 101, 200, 201], 0);
+        for (shard, complete_ms) in [(100, 90), (101, 80), (200, 10)] {
+            progress.shards.get_mut(&shard).unwrap().complete_ms = Some(complete_ms);
+        }
+        assert_eq!(progress.partial_sync(&map, |_| false, 100), None);
+        let eu = json!({ "regions": ["eu"], "oldest_age_ms": 20, "newest_age_ms": 10 });
+        assert_eq!(progress.partial_sync(&map, |shard| shard == 201, 100), Some(eu));
+        progress.shards.get_mut(&201).unwrap().complete_ms = Some(10);
+        assert_eq!(progress.partial_sync(&map, |_| true, 100), None);
     }
 
     proptest! {

@@ -121,7 +121,7 @@ async fn run(
             return Ok(stream(replies.scan((), |(), reply| ready(reply.ok().map(event_lines))).boxed()));
         }
         Call::Follow => {
-            return Ok(stream(follow::start(&api.cluster, backend, decode(message, body)?, closing).await?));
+            return Ok(stream(follow::start(api, backend, decode(message, body)?, closing).await?));
         }
     };
     Ok(json_response(&reply))

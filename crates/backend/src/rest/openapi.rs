@@ -109,6 +109,7 @@ fn follow_line() -> Value {
     let revocation = object([("id", text()), ("reason", text()), ("keep_ms", number())]);
     let notice = object([("id", text()), ("keep_ms", number())]);
     let sync = object([("oldest_age_ms", number()), ("newest_age_ms", number())]);
+    let partial = object([("regions", list(&text())), ("oldest_age_ms", number()), ("newest_age_ms", number())]);
     let lines = [
         (
             "Replaces the key set. The keys are Ed25519 JWKs.",
@@ -124,8 +125,17 @@ fn follow_line() -> Value {
         ),
         (
             "Sent about once a second, and last. `now_ms` is the node's wall clock. `sync` gives the staleness of the \
-             least and the most current shard. While it is absent, every verdict is UNDETERMINED.",
-            object([kind("checkpoint"), ("cursor", text()), ("now_ms", number()), ("sync?", sync)]),
+             least and the most current shard. While it is absent, every verdict is UNDETERMINED, except for tokens \
+             whose `hr` is among the regions of `partial_sync`. `nonce_keys` are secrets in hexadecimal: issue DPoP \
+             nonces under the first, and accept them under any.",
+            object([
+                kind("checkpoint"),
+                ("cursor", text()),
+                ("now_ms", number()),
+                ("sync?", sync),
+                ("partial_sync?", partial),
+                ("nonce_keys?", list(&text())),
+            ]),
         ),
     ];
     let lines = lines.map(|(description, mut schema)| {

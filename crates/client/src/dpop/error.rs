@@ -88,11 +88,16 @@ impl Error {
 
     /// The `WWW-Authenticate` header of a 401 (RFC 9449 §7.1 and §9).
     pub fn challenge(self) -> String {
+        self.challenge_with(&self.to_string())
+    }
+
+    /// Like [`Self::challenge`], with the description from [`super::Verifier::explain`].
+    pub fn challenge_with(self, description: &str) -> String {
         let code = match self {
             Self::Required => "invalid_token",
             _ if self.needs_nonce() => "use_dpop_nonce",
             _ => "invalid_dpop_proof",
         };
-        format!("DPoP error=\"{code}\", error_description=\"{self}\", algs=\"{ALGORITHMS}\"")
+        format!("DPoP error=\"{code}\", error_description=\"{description}\", algs=\"{ALGORITHMS}\"")
     }
 }

@@ -41,7 +41,6 @@ use parking_lot::Mutex;
 
 use self::nonce::Nonces;
 use self::replay::{ProofId, ReplayCache};
-use self::url::Url;
 use crate::{Gateway, Verdict};
 
 pub use error::Error;
@@ -129,17 +128,19 @@ pub struct Verifier {
 }
 
 impl Verifier {
-    /// Creates a verifier. It refuses proofs from before this moment, which a previous process may have accepted.
+    /// Creates a verifier. It refuses the proofs that a previous process may have accepted, except with
+    /// [`Freshness::SharedNonce`], where that process counts as another replica.
     pub fn new(env: &Env, options: Options) -> Self {
         let wall_offset_ms = AtomicI64::new(i64::MIN);
         let started_ms = steady_wall_ms(env, &wall_offset_ms);
         let nonces = match options.freshness {
-            Freshness::Nonce => Some(Nonces::new(env, &NonceKey::random(env), started_ms)),
-            Freshness::SharedNonce(key) => Some(Nonces::new(env, &key, started_ms)),
+            Freshness::Nonce => Some(Nonces::new(env, &NonceKey::random(env))),
+            Freshness::SharedNonce(key) => Some(Nonces::new(env, &key)),
             Freshness::IssuedAt => None,
         };
         let lifetime_ms = if nonces.is_some() { NONCE_TTL_MS } else { IAT_LEEWAY_MS };
-        let used = Mutex::new(ReplayCache::new(options.proofs_max, lifetime_ms, started_ms));
+        let floor_ms = if nonces.is_some() { i64::MIN } else { started_ms };
+        let used = Mutex::new(ReplayCache::new(options.proofs_max, lifetime_ms, floor_ms));
         Self { env: env.clone(), required: options.required, origins: options.origins, nonces, used, wall_offset_ms }
     }
 
@@ -192,7 +193,9 @@ impl Verifier {
         if claims.method != request.method {
             return Err(Error::Method);
         }
-        if !Url::parse(&claims.url).is_some_and(|signed| signed.matches(request.url, &self.origins)) {
+        if !url::normalize(&claims.url)
+            .is_some_and(|signed| url::expected(request.url, &self.origins).contains(&signed))
+        {
             return Err(Error::Url);
         }
         if claims.token_hash != Some(proof::token_hash(request.token)) {
@@ -217,6 +220,19 @@ impl Verifier {
             replay::Refusal::TooOld => too_old,
             replay::Refusal::Full => Error::Overloaded,
         })
+    }
+
+    /// The message of `error`, which `request` has got. For [`Error::Url`], it names both URLs. Like the error's own
+    /// message, it has no character that needs escaping in a header or in JSON.
+    pub fn explain(&self, request: &Request<'_>, error: Error) -> String {
+        let proof = request.proofs.first().filter(|_| error == Error::Url);
+        let Some((_, claims)) = proof.and_then(|proof| proof::verify(proof).ok()) else { return error.to_string() };
+        let signed = url::quote(&url::normalize(&claims.url).unwrap_or_default());
+        let expected = url::quote(&url::expected(request.url, &self.origins).join(" or "));
+        format!(
+            "the DPoP proof is for {signed}, but the request is for {expected}; if a proxy changes the URL, configure \
+             the server's public URL"
+        )
     }
 
     fn now_ms(&self) -> i64 {

@@ -45,14 +45,13 @@ impl fmt::Debug for NonceKey {
 
 pub(super) struct Nonces {
     mac: Hmac<Sha256>,
-    /// Tells this verifier's nonces from those of other replicas and earlier processes with the same key.
+    /// Verifiers of release 0.3.0 use it to recognize their own nonces.
     issuer: [u8; 8],
-    started_ms: i64,
 }
 
 impl Nonces {
-    pub(super) fn new(env: &Env, key: &NonceKey, started_ms: i64) -> Self {
-        Self { mac: Hmac::new(&key.0.into()), issuer: env.random(), started_ms }
+    pub(super) fn new(env: &Env, key: &NonceKey) -> Self {
+        Self { mac: Hmac::new(&key.0.into()), issuer: env.random() }
     }
 
     pub(super) fn issue(&self, now_ms: i64) -> String {
@@ -63,19 +62,17 @@ impl Nonces {
 
     /// Returns when `nonce` was issued, if it is genuine and current.
     pub(super) fn issued_ms(&self, nonce: &str, now_ms: i64) -> Result<i64, Error> {
-        let (issuer, issued_ms) = self.authenticate(nonce).ok_or(Error::NonceUnknown)?;
-        // The process that this one replaces accepted nonces up to the permitted skew ahead of its clock.
-        let may_precede_start = issuer != self.issuer && issued_ms <= self.started_ms.saturating_add(CLOCK_SKEW_MS_MAX);
+        let issued_ms = self.authenticate(nonce).ok_or(Error::NonceUnknown)?;
         let is_current = (-CLOCK_SKEW_MS_MAX..=NONCE_TTL_MS).contains(&now_ms.saturating_sub(issued_ms));
-        if is_current && !may_precede_start { Ok(issued_ms) } else { Err(Error::NonceStale) }
+        if is_current { Ok(issued_ms) } else { Err(Error::NonceStale) }
     }
 
-    fn authenticate(&self, nonce: &str) -> Option<([u8; 8], i64)> {
+    fn authenticate(&self, nonce: &str) -> Option<i64> {
         let bytes = URL_SAFE_NO_PAD.decode(nonce).ok()?;
         let (issuer, rest) = bytes.split_first_chunk::<8>()?;
         let (time, tag) = rest.split_first_chunk::<8>()?;
         let is_genuine = tag.len() == TAG_LEN && self.mac(issuer, time).verify_truncated_left(tag).is_ok();
-        is_genuine.then(|| (*issuer, i64::from_be_bytes(*time)))
+        is_genuine.then(|| i64::from_be_bytes(*time))
     }
 
     fn mac(&self, issuer: &[u8; 8], time: &[u8; 8]) -> Hmac<Sha256> {

@@ -42,8 +42,8 @@ pub(super) struct ReplayCache {
 }
 
 impl ReplayCache {
-    pub(super) fn new(capacity: usize, lifetime_ms: i64, started_ms: i64) -> Self {
-        Self { ids: BTreeSet::new(), oldest_first: BinaryHeap::new(), floor_ms: started_ms, capacity, lifetime_ms }
+    pub(super) fn new(capacity: usize, lifetime_ms: i64, floor_ms: i64) -> Self {
+        Self { ids: BTreeSet::new(), oldest_first: BinaryHeap::new(), floor_ms, capacity, lifetime_ms }
     }
 
     pub(super) fn len(&self) -> usize {

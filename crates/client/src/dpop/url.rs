@@ -5,6 +5,8 @@ use std::str::FromStr;
 
 use http::uri::Authority;
 
+const QUOTED_CHARS_MAX: usize = 200;
+
 /// The scheme, host and port at which devices reach a server, such as `https://chat.example`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Origin(String);
@@ -38,26 +40,24 @@ pub fn request_url(scheme: &str, host: &str, target: &str) -> String {
     }
 }
 
-/// A normalized HTTP URL without query and fragment.
-#[derive(PartialEq, Eq)]
-pub(super) struct Url {
-    origin: Origin,
-    path: String,
+/// Normalizes an HTTP URL, and removes its query and fragment.
+pub(super) fn normalize(text: &str) -> Option<String> {
+    split_origin(text).map(|(origin, rest)| origin.0 + &normalize_path(rest))
 }
 
-impl Url {
-    pub(super) fn parse(text: &str) -> Option<Self> {
-        split_origin(text).map(|(origin, rest)| Self { origin, path: normalize_path(rest) })
+/// The normalized URLs that a proof for `requested` may name. Any `origins` replace the origin of `requested`.
+pub(super) fn expected(requested: &str, origins: &[Origin]) -> Vec<String> {
+    if origins.is_empty() {
+        return normalize(requested).into_iter().collect();
     }
+    let rest = if requested.starts_with('/') { Some(requested) } else { split(requested).map(|(.., rest)| rest) };
+    let Some(path) = rest.map(normalize_path) else { return Vec::new() };
+    origins.iter().map(|origin| format!("{origin}{path}")).collect()
+}
 
-    /// Whether this is the URL `requested`. If there are `origins`, they replace the origin of `requested`.
-    pub(super) fn matches(&self, requested: &str, origins: &[Origin]) -> bool {
-        if origins.is_empty() {
-            return Self::parse(requested).as_ref() == Some(self);
-        }
-        let rest = if requested.starts_with('/') { Some(requested) } else { split(requested).map(|(.., rest)| rest) };
-        origins.contains(&self.origin) && rest.is_some_and(|rest| normalize_path(rest) == self.path)
-    }
+/// Shortens normalized URLs for a message.
+pub(super) fn quote(urls: &str) -> String {
+    if urls.is_empty() { "an invalid URL".to_owned() } else { urls.chars().take(QUOTED_CHARS_MAX).collect() }
 }
 
 /// Splits a URL into scheme, authority and the rest.
@@ -99,8 +99,7 @@ fn normalize_path(rest: &str) -> String {
     format!("/{}", kept.join("/"))
 }
 
-/// Decodes unreserved characters, and encodes in upper case what a path cannot hold literally. Delimiters keep their
-/// spelling, because `/` and `%2F` name different resources.
+/// Gives each byte one spelling, because proxies decode escapes such as `%40`. Only `%2F` and `/` stay distinct.
 fn normalize_escapes(path: &str) -> String {
     let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
     let mut normal = String::with_capacity(path.len());
@@ -111,8 +110,7 @@ fn normalize_escapes(path: &str) -> String {
             _ => None,
         };
         let byte = escaped.unwrap_or(*first);
-        let is_delimiter = escaped.is_none() && b"/:@!$&'()*+,;=".contains(&byte);
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) || is_delimiter {
+        if byte.is_ascii_alphanumeric() || b"-._~:@!$&'()*+,;=".contains(&byte) || *first == b'/' {
             normal.push(char::from(byte));
         } else {
             // Writing to a string cannot fail.

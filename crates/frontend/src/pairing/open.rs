@@ -76,6 +76,7 @@ impl Opener {
             return Err(Failure::new(Reason::ProofInvalid));
         }
         self.versions.check_new_key(&device_key).await?;
+        self.versions.require_policy_known()?;
         // The slot is derived from the device key, so a retry through any frontend in the region finds the same ticket.
         let slot = Slot::of(device_key.as_bytes());
         let id = TicketId::compose(self.router.shards().region(), slot, &device_key, &proof.request);

@@ -43,6 +43,21 @@ impl VersionChecks {
             || Box::pin(self.metadata.registry()).await?.cluster_version >= version)
     }
 
+    /// Fails on a node that has yet to read the cluster version or the registry, and so the linking policy. It asks no
+    /// leader, because pairing must not depend on the metadata shard.
+    pub(crate) fn require_policy_known(&self) -> Result<(), Failure> {
+        let has_policies = |version| version >= ClusterVersion::LINKING_POLICY;
+        let is_known = if has_policies(self.cluster.cluster_version()) {
+            self.cluster.registry().version > 0
+        } else {
+            // An empty node learns the cluster id from a peer's handshake, which also has that peer's version.
+            !has_policies(self.cluster.registry().cluster_version)
+                && !self.cluster.local_view().nodes.values().any(|node| has_policies(node.cluster_version))
+        };
+        let why = "this node has not read the cluster's linking policy yet; try again, or use another node";
+        if is_known { Ok(()) } else { Err(Failure::new(Reason::ShardUnavailable).with(WHY, why)) }
+    }
+
     /// Fails unless this node has the feature. The error names it as `what`.
     pub(crate) async fn require_enabled(&self, feature: Feature, what: &str) -> Result<(), Failure> {
         match self.is_enabled(feature).await? {

@@ -157,7 +157,7 @@ fn refuse_without_key(checker: &Checker, parts: &Parts, token: &str) -> Option<R
         (Err(error), _) => {
             let code = if error.needs_nonce() { "use_dpop_nonce" } else { "invalid_dpop_proof" };
             let nonce = checker.verifier.nonce().map(|nonce| [(NONCE_HEADER, nonce)]);
-            Some((nonce, bad_request(code, &error.to_string())).into_response())
+            Some((nonce, bad_request(code, &checker.verifier.explain(&request, error))).into_response())
         }
     }
 }

@@ -29,18 +29,19 @@ pub(super) struct AuthResponse {
 /// The result of a check in any protocol.
 pub(super) enum Outcome {
     NoToken,
-    Refused(dpop::Error),
+    /// With the error's explanation.
+    Refused(dpop::Error, String),
     Checked(Verdict),
 }
 
 impl Outcome {
     /// Checks a request, which is `None` if it has no token.
     pub(super) fn of(checker: &Checker, request: Option<&Request<'_>>) -> Self {
-        match request.map(|request| checker.check(request)) {
-            None => Self::NoToken,
-            Some(Ok(verdict)) => Self::Checked(verdict),
-            Some(Err(dpop::Error::Overloaded)) => Self::Checked(OVERLOADED),
-            Some(Err(error)) => Self::Refused(error),
+        let Some(request) = request else { return Self::NoToken };
+        match checker.check(request) {
+            Ok(verdict) => Self::Checked(verdict),
+            Err(dpop::Error::Overloaded) => Self::Checked(OVERLOADED),
+            Err(error) => Self::Refused(error, checker.verifier.explain(request, error)),
         }
     }
 
@@ -48,8 +49,8 @@ impl Outcome {
     pub(super) fn text(&self, scheme: Scheme) -> VerdictText {
         match (self, scheme) {
             (Self::Checked(verdict), _) => VerdictText::from_verdict(verdict),
-            (Self::Refused(error), _) => {
-                VerdictText { verdict: "PROOF_INVALID", reason: error.name(), advice: Cow::Owned(error.to_string()) }
+            (Self::Refused(error, advice), _) => {
+                VerdictText { verdict: "PROOF_INVALID", reason: error.name(), advice: Cow::Owned(advice.clone()) }
             }
             (Self::NoToken, Scheme::Bearer) => no_token("send a token: Authorization: Bearer TOKEN"),
             (Self::NoToken, Scheme::Dpop) => {
@@ -66,7 +67,7 @@ impl Outcome {
         };
         match self {
             Self::NoToken => Some(start()),
-            Self::Refused(error) => Some(error.challenge()),
+            Self::Refused(error, advice) => Some(error.challenge_with(advice)),
             Self::Checked(Verdict::SignedOut(_) | Verdict::Stale(_) | Verdict::Malformed(_)) => Some(format!(
                 "{}, error=\"invalid_token\", error_description=\"{}\"",
                 start(),
@@ -141,7 +142,7 @@ fn from_outcome(outcome: &Outcome, scheme: Scheme) -> AuthResponse {
         }
         Outcome::Checked(Verdict::SignedOut(_) | Verdict::Stale(_) | Verdict::Malformed(_))
         | Outcome::NoToken
-        | Outcome::Refused(_) => deny(StatusCode::UNAUTHORIZED, &text),
+        | Outcome::Refused(..) => deny(StatusCode::UNAUTHORIZED, &text),
     };
     response.headers.extend(outcome.challenge(scheme).map(|challenge| ("www-authenticate", challenge)));
     response
@@ -194,7 +195,7 @@ mod tests {
         assert!(undetermined.headers.contains(&("retry-after", "2".to_owned())));
         let responses = |p: &TokenError| [from_verdict(&Verdict::Stale(*p)), from_verdict(&Verdict::Malformed(*p))];
         let problems = TokenError::ALL.iter().flat_map(responses);
-        let unchecked = [Outcome::NoToken, Outcome::Refused(dpop::Error::Replayed)];
+        let unchecked = [Outcome::NoToken, Outcome::Refused(dpop::Error::Replayed, dpop::Error::Replayed.to_string())];
         let problems = problems.chain(unchecked.iter().map(|outcome| from_outcome(outcome, Scheme::Dpop)));
         for other in problems.chain([undetermined, from_verdict(&Verdict::Suspended { since_ms: 1 })]) {
             assert!(other.body.contains("KEEP") && !other.body.contains("SIGNED_OUT"), "{}", other.body);

@@ -60,4 +60,18 @@ spec:
       # No limit. Envoy's default would end every stream after 15 s.
       timeouts:
         request: 0s
+{{- if $gateway.httpRoute.envoyPolicy }}
+---
+# Each connected device holds a request, and Envoy allows 1,024 by default. The gateway has its own limits.
+apiVersion: gateway.envoyproxy.io/v1alpha1
+kind: BackendTrafficPolicy
+metadata: {{- $metadata | nindent 2 }}
+spec:
+  targetRefs:
+    - {group: gateway.networking.k8s.io, kind: HTTPRoute, name: {{ $service }}}
+  circuitBreaker:
+    maxConnections: 1048576
+    maxParallelRequests: 1048576
+    maxPendingRequests: 65536
+{{- end }}
 {{- end }}

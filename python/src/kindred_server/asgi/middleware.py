@@ -53,7 +53,7 @@ class KindredMiddleware:
         elif scope["type"] == "http":
             await self._http(await self._kindred.checker(), scope, receive, send)
         elif scope["type"] == "websocket":
-            socket = GuardedSocket(await self._kindred.checker(), receive, send)
+            socket = GuardedSocket(self._kindred.checker, receive, send)
             await socket.serve(self._admit, scope, self._subprotocols)
         else:
             raise ConfigurationError(f"connections of type {scope['type']!r} cannot be checked; exempt their path")
@@ -67,7 +67,7 @@ class KindredMiddleware:
         credentials = Credentials.from_headers(header_values(scope, b"authorization"), header_values(scope, b"dpop"))
         uses_dpop = checker.uses_dpop(credentials)
         try:
-            scope["kindred"] = checker.check_request(scope["method"], request_url(scope), credentials)
+            scope["kindred"] = await checker.check_request(scope["method"], request_url(scope), credentials)
         except Refusal as refusal:
             await refuse(send, refusal, checker.nonce() if uses_dpop else None)
             return

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import secrets
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from ..checks.checker import Checker
@@ -24,7 +25,8 @@ class SocketClosed(OSError):
 class GuardedSocket:
     """Stands between the server and the app, which sees an ordinary connection once the proof has been accepted."""
 
-    def __init__(self, checker: Checker, receive: Receive, send: Send) -> None:
+    def __init__(self, checker: Callable[[], Awaitable[Checker]], receive: Receive, send: Send) -> None:
+        """`checker` returns once the process has caught up with the cluster."""
         self._checker = checker
         self._receive = receive
         self._send = send
@@ -32,9 +34,12 @@ class GuardedSocket:
         self._disconnect: Message | None = None
 
     async def serve(self, app: App, scope: Scope, subprotocols: list[str]) -> None:
-        selected = [name for name in scope.get("subprotocols", ()) if name in subprotocols][:1]
+        offered = list(scope.get("subprotocols", ()))
+        selected = [name for name in offered if name in subprotocols][:1]
+        # In Chromium, release 0.3.0 of the SDK offers this in place of none, and the browser insists on an answer.
+        answered = offered if offered == ["undefined"] else selected
         try:
-            session = await self._authenticate(scope, selected[0] if selected else None)
+            session = await self._authenticate(scope, answered[0] if answered else None)
         except Refusal as refusal:
             await self._refuse(refusal)
             return
@@ -61,17 +66,12 @@ class GuardedSocket:
                 token, proof = _read_proof(await self._next_message())
         except (TimeoutError, ValueError):
             raise no_token(uses_dpop=True) from None
-        return self._checker.check_socket(request_url(scope), token, proof, challenge)
+        checker = await self._checker()
+        return checker.check_socket(request_url(scope), token, proof, challenge)
 
     async def _close_when_refused(self, session: Session) -> None:
-        state, changed = self._checker.state, asyncio.Event()
-        with state.watch(session.id, changed.set):
-            while (refusal := state.refusal(session.id)) is None:
-                changed.clear()
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(state.fail_static_left_ms() / 1000):
-                        await changed.wait()
-        await self._refuse(refusal)
+        checker = await self._checker()
+        await self._refuse(await checker.state.until_refused(session.id))
 
     async def _app_receive(self) -> Message:
         if connect := self._connect:

@@ -22,7 +22,7 @@ class Failover:
         self._clock = clock
         self._arrived_ms = clock.monotonic_ms()
         self._stay_ms = STAY_MS_MIN
-        # The ages of the least and the most current shard. They are infinite until all shards have reported.
+        # The ages of the least and the most current shard. That of a shard that has not reported is infinite.
         self._oldest_ms = self._newest_ms = inf
 
     @property
@@ -34,7 +34,9 @@ class Failover:
 
     def observe(self, checkpoint: Object) -> None:
         sync = checkpoint.get("sync")
-        self._oldest_ms, self._newest_ms = (sync["oldest_age_ms"], sync["newest_age_ms"]) if sync else (inf, inf)
+        contact = sync or checkpoint.get("partial_sync")
+        self._oldest_ms = sync["oldest_age_ms"] if sync else inf
+        self._newest_ms = contact["newest_age_ms"] if contact else inf
         if self._oldest_ms <= AGE_MS_MAX:
             self._stay_ms = STAY_MS_MIN
 

@@ -21,6 +21,8 @@ CALL_TIMEOUT_S = 30
 STREAM_IDLE_S = 5
 REPLY_BYTES_MAX = 1024 * 1024
 _CONNECT_ERRORS = (httpx.ConnectError, httpx.ConnectTimeout)
+# OpenSSL's X509_V_ERR_CERT_NOT_YET_VALID and X509_V_ERR_CERT_HAS_EXPIRED.
+_CERTIFICATE_TIME_ERRORS = (9, 10)
 Trust = str | os.PathLike[str] | ssl.SSLContext | None
 
 
@@ -94,16 +96,28 @@ def is_unsent(error: BackendError) -> bool:
     return isinstance(error.__cause__, _CONNECT_ERRORS)
 
 
+def is_rejection(error: BackendError) -> bool:
+    """Whether a node is up, but it and this process do not accept each other's credentials."""
+    if cause := _certificate_error(error):
+        # The nodes use the same certificate among themselves by default, so its expiry is an outage.
+        return cause.verify_code not in _CERTIFICATE_TIME_ERRORS
+    return error.reason == "CALLER_NOT_ALLOWED"
+
+
 def _lost(url: str, cause: str) -> BackendError:
     advice = "retry, and if this persists, check that the URL has the scheme and port of listen.backend"
     return BackendError("OUTCOME_UNKNOWN", f"the reply from {url} was lost ({cause}); {advice}", retryable=True)
 
 
-def _unreachable(url: str, error: Exception) -> BackendError:
+def _certificate_error(error: Exception) -> ssl.SSLCertVerificationError | None:
     cause: BaseException | None = error
-    while cause is not None and not isinstance(cause, ssl.SSLError):
+    while cause is not None and not isinstance(cause, ssl.SSLCertVerificationError):
         cause = cause.__cause__ or cause.__context__
-    if isinstance(cause, ssl.SSLCertVerificationError):
+    return cause
+
+
+def _unreachable(url: str, error: Exception) -> BackendError:
+    if cause := _certificate_error(error):
         advice = "pass its CA as `ca`, and use a host name that the certificate lists"
         return BackendError(
             "NOT_KINDRED", f"the certificate of {url} is not trusted ({cause.verify_message}); {advice}"

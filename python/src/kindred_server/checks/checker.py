@@ -4,17 +4,16 @@ Anyone can make proofs, so only one that comes with a valid token takes space in
 """
 
 import re
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
 from . import jose
-from .clock import SteadyWallClock
-from .nonces import Nonces
+from .nonces import issue_nonce, verify_nonce
 from .proof import Proof, verify_proof
-from .replay import ReplayCache
+from .replay import ReplayCache, proof_id_of
 from .state import State
 from .url import Url
-from .verdict import Session, bad_proof, no_token
+from .verdict import Session, bad_proof, no_token, wrong_url
 
 _VISIBLE_ASCII = re.compile(rb"[\t -~]*")
 
@@ -41,37 +40,47 @@ def _text(header: bytes) -> str:
     return header.decode() if _VISIBLE_ASCII.fullmatch(header) else ""
 
 
+@dataclass(frozen=True, repr=False)
+class CheckSettings:
+    nonce_key: bytes
+    is_nonce_key_fixed: bool = False
+    """Whether the app has chosen `nonce_key`. Otherwise the cluster's keys take precedence."""
+    public_urls: Sequence[Url] = ()
+    require_dpop: bool = True
+    use_shared: Callable[[bytes], Awaitable[None]] | None = None
+    """Records a proof in the replay cache that processes share."""
+
+
 class Checker:
     """Its checks return a session or raise Refusal."""
 
-    def __init__(self, state: State, nonce_key: bytes, origins: frozenset[str], require_dpop: bool) -> None:
+    def __init__(self, state: State, settings: CheckSettings) -> None:
         self.state = state
-        self._origins = origins
-        self._require_dpop = require_dpop
-        self._clock = SteadyWallClock(state.clock)
-        started_ms = self._clock.now_ms()
-        self._nonces = Nonces(nonce_key, started_ms)
-        self._used = ReplayCache(started_ms)
+        self._settings = settings
+        self._used = ReplayCache()
 
     def uses_dpop(self, credentials: Credentials | None) -> bool:
         """Whether the client uses DPoP or must, so that the response needs a nonce."""
-        return self._require_dpop or (credentials is not None and credentials.proofs is not None)
+        return self._settings.require_dpop or (credentials is not None and credentials.proofs is not None)
 
     def nonce(self) -> str:
-        return self._nonces.issue(self._clock.now_ms())
+        return issue_nonce(self._nonce_keys()[0], self.state.nonce_source.now_ms())
 
-    def check_request(self, method: str, url: Url, credentials: Credentials | None) -> Session:
+    async def check_request(self, method: str, url: Url, credentials: Credentials | None) -> Session:
         if credentials is None:
-            raise no_token(self._require_dpop)
+            raise no_token(self._settings.require_dpop)
         if credentials.proofs is None:
-            if self._require_dpop:
+            if self._settings.require_dpop:
                 raise bad_proof("DPOP_REQUIRED")
             return self.state.check(credentials.token, None)
         proof, nonce = self._match_proof(method, url, credentials.token, credentials.proofs)
-        now_ms = self._clock.now_ms()
-        issued_ms = self._nonces.issued_ms(nonce, now_ms)
+        source = self.state.nonce_source
+        issued_ms = source.to_cache_ms(verify_nonce(nonce, self._nonce_keys(), source.now_ms()))
         session = self.state.check(credentials.token, proof.holder)
-        self._used.insert(proof.holder, proof.id, issued_ms, now_ms)
+        proof_id = proof_id_of(proof.holder, proof.id)
+        self._used.insert(proof_id, issued_ms, source.to_cache_ms(source.now_ms()))
+        if self._settings.use_shared:
+            await self._settings.use_shared(proof_id)
         return session
 
     def check_socket(self, url: Url, token: str, proof_text: str, challenge: str) -> Session:
@@ -80,6 +89,10 @@ class Checker:
         if nonce != challenge:
             raise bad_proof("DPOP_NONCE_UNKNOWN")
         return self.state.check(token, proof.holder)
+
+    def _nonce_keys(self) -> list[bytes]:
+        of_cluster = [] if self._settings.is_nonce_key_fixed else self.state.nonce_source.keys
+        return [*of_cluster, self._settings.nonce_key]
 
     def _match_proof(self, method: str, url: Url, token: str, proofs: Sequence[str]) -> tuple[Proof, str]:
         if not proofs:
@@ -90,8 +103,10 @@ class Checker:
         proof = verify_proof(proofs[0])
         if proof.method != method:
             raise bad_proof("DPOP_METHOD")
-        if not Url.parse(proof.url).matches(url, self._origins):
-            raise bad_proof("DPOP_URL")
+        signed = str(Url.parse(proof.url))
+        expected = url.expected(self._settings.public_urls)
+        if signed not in expected:
+            raise wrong_url(signed, expected)
         if proof.token_hash != jose.sha256(token):
             raise bad_proof("DPOP_TOKEN_HASH")
         if proof.nonce is None:

@@ -6,6 +6,7 @@ floor, so a full cache shortens the lifetime of nonces and never permits a repla
 
 import hashlib
 import heapq
+from math import inf
 
 from .nonces import NONCE_TTL_MS
 from .verdict import bad_proof, undetermined
@@ -18,17 +19,20 @@ LIFETIME_MS_MIN = 10_000
 _EXPIRIES_PER_INSERT = 8
 
 
+def proof_id_of(holder: str, jti: str) -> bytes:
+    """The id covers the key, so that no device can use up another's `jti`. The Node package computes the same."""
+    return hashlib.sha256(f"{holder}.{jti}".encode()).digest()[:16]
+
+
 class ReplayCache:
-    def __init__(self, started_ms: int, capacity: int = PROOFS_MAX) -> None:
-        self._floor_ms = started_ms
+    def __init__(self, capacity: int = PROOFS_MAX) -> None:
+        self._floor_ms = -inf
         self._capacity = capacity
         self._ids: set[bytes] = set()
         self._oldest_first: list[tuple[int, bytes]] = []
 
-    def insert(self, holder: str, jti: str, issued_ms: int, now_ms: int) -> None:
+    def insert(self, proof_id: bytes, issued_ms: int, now_ms: int) -> None:
         """Records the use of a proof, and raises Refusal unless it is the first."""
-        # The id covers the key, so that no device can use up another's `jti`.
-        proof_id = hashlib.sha256(f"{holder}.{jti}".encode()).digest()[:16]
         for _ in range(_EXPIRIES_PER_INSERT):
             self._drop_oldest_before(now_ms - NONCE_TTL_MS)
         if proof_id in self._ids:

@@ -1,12 +1,14 @@
 """What this process knows about the cluster, and the verdict on a token."""
 
+import asyncio
 import re
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from math import inf
 
 from ..fields import Object, field, items, optional, unsigned
 from .clock import Clock
+from .nonce_source import NonceSource
 from .revocations import Revocations
 from .token import KeySet, verify_token
 from .verdict import Refusal, Session, bad_token, undetermined
@@ -23,18 +25,29 @@ class State:
 
     def __init__(self, clock: Clock) -> None:
         self.clock = clock
+        self.nonce_source = NonceSource(clock)
         self._keys = KeySet("", {})
         self._revocations = Revocations()
         # The times up to which the least and the most current shard's revocations are complete.
         self._complete_ms = -inf
         self._last_contact_ms = -inf
+        # The first of these for single regions, until all shards have reported.
+        self._region_complete_ms: dict[str, float] = {}
+        # How long after the last contact sessions are accepted.
+        self._trust_ms = FAIL_STATIC_MS
         # The nodes' wall clock minus the monotonic clock.
         self._wall_offset_ms = 0
-        self._watchers: dict[str, list[Callable[[], None]]] = {}
+        self._watchers: dict[str, list[asyncio.Event]] = {}
 
     @property
     def is_ready(self) -> bool:
-        return bool(self._keys.keys) and self._complete_ms > -inf
+        return bool(self._keys.keys) and self._trust_left_ms() > 0
+
+    @property
+    def age_ms(self) -> int | None:
+        """The age of the least current revocations in use."""
+        complete_ms = min(self._region_complete_ms.values(), default=self._complete_ms)
+        return round(self.clock.monotonic_ms() - complete_ms) if complete_ms > -inf else None
 
     def apply(self, line: Object) -> None:
         """Applies a line of /v1/follow. Raises ValueError if a line of a known type lacks a field."""
@@ -57,11 +70,19 @@ class State:
                     self._notify(session)
             case "checkpoint":
                 self._wall_offset_ms = unsigned(line, "now_ms") - now_ms
+                self.nonce_source.apply(line)
                 if (sync := optional(line, "sync", dict)) is not None:
-                    oldest_ms, newest_ms = unsigned(sync, "oldest_age_ms"), unsigned(sync, "newest_age_ms")
-                    self._complete_ms = max(self._complete_ms, now_ms - oldest_ms)
-                    self._last_contact_ms = max(self._last_contact_ms, now_ms - newest_ms)
+                    self._complete_ms = max(self._complete_ms, self._record_contact(sync, now_ms))
+                    self._region_complete_ms.clear()
+                elif (sync := optional(line, "partial_sync", dict)) is not None:
+                    self._record_regions(items(sync, "regions", str), self._record_contact(sync, now_ms))
                 self._revocations.expire(now_ms)
+
+    def distrust(self, trust_ms: int) -> None:
+        """Shortens the fail-static period until the next checkpoint, because the cluster is up and ends sessions."""
+        self._trust_ms = min(self._trust_ms, trust_ms)
+        for session in self._watchers:
+            self._notify(session)
 
     def check(self, token: str, holder: str | None) -> Session:
         """Returns the token's session or raises Refusal. If `holder` is given, the token must be bound to that key."""
@@ -74,9 +95,12 @@ class State:
             raise bad_token("TOKEN_HOLDER")
         if refusal := self.refusal(claims.session.id):
             raise refusal
+        complete_ms = self._region_complete_ms.get(claims.region, self._complete_ms)
+        if complete_ms == -inf:
+            raise undetermined()
         # A token is stale only if it had expired while its home shard could still renew it. That shard is unknown here,
         # so the least current one counts.
-        synced_ms = max(self._complete_ms, now_ms - FAIL_STATIC_MS) + self._wall_offset_ms
+        synced_ms = max(complete_ms, now_ms - FAIL_STATIC_MS) + self._wall_offset_ms
         if synced_ms >= (claims.expires_s + LEEWAY_S) * 1000:
             raise bad_token("TOKEN_EXPIRED")
         return claims.session
@@ -85,14 +109,36 @@ class State:
         """Why the session is not accepted, whatever its token."""
         if refusal := self._revocations.refusal(session, self.clock.monotonic_ms()):
             return refusal
-        return undetermined() if self.fail_static_left_ms() <= 0 else None
+        return undetermined() if self._trust_left_ms() <= 0 else None
 
-    def fail_static_left_ms(self) -> float:
-        return self._last_contact_ms + FAIL_STATIC_MS - self.clock.monotonic_ms()
+    async def until_refused(self, session: str) -> Refusal:
+        changed = asyncio.Event()
+        with self._watch(session, changed):
+            while (refusal := self.refusal(session)) is None:
+                changed.clear()
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(self._trust_left_ms() / 1000):
+                        await changed.wait()
+        return refusal
+
+    def _record_contact(self, sync: Object, now_ms: int) -> int:
+        """Returns the time up to which the revocations that `sync` covers are complete."""
+        complete_ms = now_ms - unsigned(sync, "oldest_age_ms")
+        self._last_contact_ms = max(self._last_contact_ms, now_ms - unsigned(sync, "newest_age_ms"))
+        self._trust_ms = FAIL_STATIC_MS
+        return complete_ms
+
+    def _record_regions(self, regions: list[str], complete_ms: int) -> None:
+        if self._complete_ms == -inf:
+            for region in regions:
+                self._region_complete_ms[region] = max(self._region_complete_ms.get(region, -inf), complete_ms)
+
+    def _trust_left_ms(self) -> float:
+        return self._last_contact_ms + self._trust_ms - self.clock.monotonic_ms()
 
     @contextmanager
-    def watch(self, session: str, watcher: Callable[[], None]) -> Iterator[None]:
-        """Calls `watcher` after each notice about the session."""
+    def _watch(self, session: str, watcher: asyncio.Event) -> Iterator[None]:
+        """Sets `watcher` after each notice about the session."""
         watchers = self._watchers.setdefault(session, [])
         watchers.append(watcher)
         try:
@@ -104,4 +150,4 @@ class State:
 
     def _notify(self, session: str) -> None:
         for watcher in self._watchers.get(session, ()):
-            watcher()
+            watcher.set()

@@ -28,6 +28,7 @@ class KeySet:
 @dataclass(frozen=True)
 class Claims:
     session: Session
+    region: str
     expires_s: int
     holder: str
     """The thumbprint of the device key."""
@@ -75,7 +76,7 @@ def _verify(token: str, keys: KeySet) -> Claims | None:
     if audience != "kindred-edge":
         raise bad_token("TOKEN_AUDIENCE")
     role = next((role for role in _ROLES if role == claims.get("device_role")), None)
-    return Claims(Session(account, session, role), numbers["exp"], holder)
+    return Claims(Session(account, session, role), region, numbers["exp"], holder)
 
 
 def _key_id(encoded: bytes) -> str:

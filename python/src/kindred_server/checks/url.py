@@ -1,7 +1,7 @@
 """Comparison of a proof's `htu` with a request's URL, after the normalization of RFC 3986 §6.2.2 and §6.2.3."""
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from urllib.parse import quote, unquote_to_bytes
 
@@ -11,8 +11,9 @@ _ORIGIN = re.compile(
     r"(https?)://(\[[\w:.%~-]*\]|[\w.~!$&'()*+,;=-]+)(?::(?:0*(\d{1,5}))?)?(?=[/?#]|\Z)", re.ASCII | re.IGNORECASE
 )
 _DEFAULT_PORTS = {"http": 80, "https": 443}
-# An escape, or a byte that a path cannot hold literally. Delimiters keep their spelling, because `/` and `%2F` name
-# different resources.
+# Proxies decode escapes such as `%40`, so these have one spelling. Only `%2F` and `/` stay distinct.
+_DELIMITERS = ":@!$&'()*+,;="
+# An escape, or a byte that a path cannot hold literally.
 _RESPELLED = re.compile(rb"%[0-9A-Fa-f]{2}|[^\w.~/:@!$&'()*+,;=-]")
 
 
@@ -37,23 +38,37 @@ class Url:
         paths = (_normalize_path(each) if each and each.startswith(b"/") else None for each in (target, proxied_target))
         return Url(None if rest else origin, *paths)
 
-    def matches(self, requested: "Url", origins: frozenset[str]) -> bool:
-        """Whether this is the URL `requested`. If there are `origins`, they replace the origin of `requested`."""
-        has_origin = self.origin is not None and self.origin in (origins or {requested.origin})
-        return has_origin and self.path in (requested.path, requested.proxied_path)
+    def __str__(self) -> str:
+        """Empty for an invalid URL."""
+        return self.origin + self.path if self.origin and self.path else ""
+
+    def expected(self, public_urls: Sequence["Url"]) -> list[str]:
+        """The URLs that a proof for this request may name. Any `public_urls` replace its origin."""
+        bases = [base for base in public_urls or [Url(self.origin, "/")] if base.origin]
+        paths = [path for path in (self.path, self.proxied_path) if path]
+        urls = (f"{base.origin}{public}" for base in bases for path in paths for public in _public_paths(base, path))
+        return list(dict.fromkeys(urls))
 
 
-def parse_origins(public_url: str | Iterable[str]) -> frozenset[str]:
-    origins = set()
+def _public_paths(base: Url, path: str) -> list[str]:
+    """A proxy may keep the prefix or remove it, and then turns the bare prefix into `/`."""
+    prefix = (base.path or "").removesuffix("/")
+    if prefix and path == "/":
+        return [prefix + path, prefix]
+    return [path, prefix + path] if f"{path}/".startswith(f"{prefix}/") else [prefix + path]
+
+
+def parse_public_urls(public_url: str | Iterable[str]) -> list[Url]:
+    urls = []
     for text in [public_url] if isinstance(public_url, str) else public_url:
-        origin, rest = _split_origin(text.strip())
-        if origin is None or rest not in ("", "/"):
+        url = Url.parse(text.strip())
+        if url.origin is None or re.search(r"[?#,\s]", text.strip()):
             raise ConfigurationError(
-                f"public_url {text!r} is not an origin; give a scheme, a host, an optional port and no path, such as "
-                "https://chat.example"
+                f"public_url {text!r} is not one http or https URL without a query; write it like "
+                "https://chat.example/api, and pass several as a list"
             )
-        origins.add(origin)
-    return frozenset(origins)
+        urls.append(url)
+    return urls
 
 
 def _split_origin(text: str) -> tuple[str | None, str]:
@@ -62,12 +77,13 @@ def _split_origin(text: str) -> tuple[str | None, str]:
         return None, ""
     scheme, host = found[1].lower(), found[2].lower()
     port = int(found[3] or _DEFAULT_PORTS[scheme])
-    return f"{scheme}://{host}:{port}" if port < 2**16 else None, text[found.end() :]
+    origin = f"{scheme}://{host}" if port == _DEFAULT_PORTS[scheme] else f"{scheme}://{host}:{port}"
+    return origin if port < 2**16 else None, text[found.end() :]
 
 
 def _normalize_path(rest: bytes) -> str:
     raw = rest.partition(b"?")[0].partition(b"#")[0]
-    path = _RESPELLED.sub(lambda found: quote(unquote_to_bytes(found[0]), safe="").encode(), raw).decode()
+    path = _RESPELLED.sub(lambda found: quote(unquote_to_bytes(found[0]), safe=_DELIMITERS).encode(), raw).decode()
     kept: list[str] = []
     for segment in path.split("/")[1:]:
         if segment == "..":

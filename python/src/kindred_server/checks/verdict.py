@@ -3,6 +3,8 @@
 from dataclasses import dataclass
 from typing import Literal
 
+QUOTED_URL_CHARS_MAX = 200
+
 Role = Literal["primary", "companion"]
 Verdict = Literal["NO_TOKEN", "PROOF_INVALID", "MALFORMED", "STALE", "SIGNED_OUT", "SUSPENDED", "UNDETERMINED"]
 
@@ -50,9 +52,6 @@ _PROOF_ADVICE = {
         "the DPoP proof's signature is wrong; sign with the key in its jwk, and for ES256 send r and s, not DER"
     ),
     "DPOP_METHOD": "the DPoP proof is for another method; set htm to the method of the request",
-    "DPOP_URL": (
-        "the DPoP proof is for another URL; set htu to the request's URL, or configure the server's public origin"
-    ),
     "DPOP_TOKEN_HASH": "the DPoP proof is not for this token; set ath to the token's SHA-256 hash in base64url",
     "DPOP_NONCE_MISSING": f"the DPoP proof has no nonce; {_SIGN_AGAIN}",
     "DPOP_NONCE_STALE": f"the DPoP nonce has expired; {_SIGN_AGAIN}",
@@ -72,6 +71,14 @@ def bad_token(reason: str) -> Refusal:
 
 def bad_proof(reason: str) -> Refusal:
     return Refusal("PROOF_INVALID", reason, _PROOF_ADVICE[reason])
+
+
+def wrong_url(signed: str, expected: list[str]) -> Refusal:
+    """The URLs must be normalized, which leaves nothing to escape."""
+    seen, wanted = (text[:QUOTED_URL_CHARS_MAX] or "an invalid URL" for text in (signed, " or ".join(expected)))
+    cause = f"the DPoP proof is for {seen}, but the request is for {wanted}"
+    advice = f"{cause}; if a proxy changes the URL, configure the server's public URL"
+    return Refusal("PROOF_INVALID", "DPOP_URL", advice)
 
 
 def malformed_proof(cause: str) -> Refusal:

@@ -2,12 +2,22 @@
 import type { JWK } from 'jose';
 import { isObject, isUnsigned, type JsonObject } from '../json.js';
 
+/** The ages of the revocations of the least and the most current shard. */
+export interface Sync {
+  oldest_age_ms: number;
+  newest_age_ms: number;
+}
+
 export interface Checkpoint {
   type: 'checkpoint';
   cursor: string;
   now_ms: number;
   /** Absent until the node has had every shard's revocations. */
-  sync?: { oldest_age_ms: number; newest_age_ms: number };
+  sync?: Sync;
+  /** In place of `sync` while the other regions are down. */
+  partial_sync?: Sync & { regions: string[] };
+  /** Hexadecimal. */
+  nonce_keys?: string[];
 }
 
 export type FeedLine =
@@ -22,12 +32,19 @@ const isNotice = ({ id, keep_ms }: JsonObject) => typeof id === 'string' && isUn
 /** The reason goes into a header and a close frame. */
 const hasReason = ({ reason }: JsonObject) => typeof reason === 'string' && /^\w{1,64}$/.test(reason);
 const isSync = (sync: unknown) => isObject(sync) && isUnsigned(sync.oldest_age_ms) && isUnsigned(sync.newest_age_ms);
+const isTexts = (list: unknown, pattern: RegExp) =>
+  Array.isArray(list) && list.every((text) => typeof text === 'string' && pattern.test(text));
+
+function isCheckpoint({ now_ms, sync, partial_sync: partial, nonce_keys = [] }: JsonObject): boolean {
+  if (partial !== undefined && !(isObject(partial) && isSync(partial) && isTexts(partial.regions, /./))) return false;
+  return isUnsigned(now_ms) && (sync === undefined || isSync(sync)) && isTexts(nonce_keys, /^[0-9a-f]{64}$/);
+}
 
 const SHAPES = new Map<unknown, (line: JsonObject) => boolean>([
   ['keys', ({ issuer, keys }) => typeof issuer === 'string' && isList(keys, () => true)],
   ['revoked', ({ sessions }) => isList(sessions, (session) => isNotice(session) && hasReason(session))],
   ['suspended', ({ source, sessions }) => isUnsigned(source) && isList(sessions, isNotice)],
-  ['checkpoint', ({ now_ms, sync }) => isUnsigned(now_ms) && (sync === undefined || isSync(sync))],
+  ['checkpoint', isCheckpoint],
 ]);
 
 /** Returns undefined for an unknown type. Throws for a malformed line, since skipping it could lose a revocation. */

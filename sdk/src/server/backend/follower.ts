@@ -3,9 +3,10 @@ import { Scope, sleep, waitFor } from '../../concurrency/abort.js';
 import { notify } from '../../concurrency/observable.js';
 import { hasReason, KindredError } from '../../errors.js';
 import type { SessionState } from '../checks/state.js';
-import { STALE_STAY_MS_MAX, SYNC_AGE_MS_MAX } from '../limits.js';
+import { PAUSE_MS_MIN, STALE_STAY_MS_MAX, SYNC_AGE_MS_MAX } from '../limits.js';
 import { type Checkpoint, toFeedLine } from './feed-lines.js';
-import { lost, reconnectDelayMs, type Transport } from './transport.js';
+import { Pauses } from './pauses.js';
+import { isRejection, lost, reconnectDelayMs, type Transport } from './transport.js';
 
 export interface FollowerListeners {
   /** Called with sessions that may have been revoked or suspended. */
@@ -20,6 +21,10 @@ export class Follower {
   readonly #waiters = new Set<() => void>();
   /** The latest failure at each URL since a node last had current revocations. */
   readonly #failed = new Map<string, KindredError>();
+  /** The URLs that have failed since the last contact or pause, and whether each has rejected this process. */
+  readonly #tried = new Map<string, boolean>();
+  #pauses?: Pauses;
+  #attempt?: Scope;
   #failures = 0;
   #cursor?: string;
   /** How long a node is followed although it lacks some shard's revocations. */
@@ -33,18 +38,32 @@ export class Follower {
 
   /** Follows until the signal aborts, and never rejects. */
   async run(signal: AbortSignal): Promise<void> {
-    for (let index = 0; !signal.aborted; index++) {
+    this.#pauses = new Pauses(signal, () => {
+      this.#tried.clear();
+      this.#failures = 0;
+      // The lines that were buffered during the pause would pass for current.
+      this.#attempt?.end();
+    });
+    let index = 0;
+    while (!signal.aborted) {
       const url = this.#transport.url(index);
-      try {
-        await this.#follow(url, signal);
-      } catch (cause) {
+      this.#attempt = new Scope([signal]);
+      await this.#attempt.run(async (signal) => {
+        const cause = await this.#follow(url, signal).catch((cause: unknown) => cause);
+        this.#pauses?.detect();
         if (signal.aborted) return;
+        index++;
         // The revocations stay when a node cannot read the cursor, and the snapshot that follows only adds to them.
         if (this.#cursor !== undefined && hasReason(cause, 'INVALID_REQUEST')) this.#cursor = undefined;
         else this.#report(url, cause instanceof KindredError ? cause : lost(url, cause, true));
         await sleep(reconnectDelayMs(++this.#failures), signal).catch(() => {});
-      }
+      });
     }
+  }
+
+  /** After a pause of this process, waits for the revocations that it has missed. */
+  async caughtUp(): Promise<void> {
+    await this.#pauses?.wait();
   }
 
   /** Waits for the state to be ready. Rejects early if every URL has failed in a way that waiting does not cure. */
@@ -70,7 +89,10 @@ export class Follower {
     let arrivedMs = performance.now();
     for (let isFirst = true; ; isFirst = false) {
       let isCatchingUp = false;
+      let isIdle = true;
       for await (const object of this.#transport.stream(url, 'follow', { cursor: this.#cursor }, signal)) {
+        this.#pauses?.detect();
+        signal.throwIfAborted();
         const line = toFeedLine(object);
         if (!line) continue;
         await this.#state.apply(line);
@@ -78,7 +100,13 @@ export class Follower {
           this.#cursor = line.cursor;
           this.#waiters.forEach((wake) => wake());
           this.#checkSync(url, line, performance.now() - arrivedMs, isCatchingUp);
+          // If a shard is down, the others are complete once the node has no more to send, or has ended a response.
+          const sync = line.sync ?? line.partial_sync;
+          const ageMs = isIdle || !isFirst ? sync?.newest_age_ms : sync?.oldest_age_ms;
+          if (ageMs !== undefined && ageMs <= PAUSE_MS_MIN) this.#pauses?.release();
+          isIdle = true;
         } else if ('sessions' in line) {
+          isIdle = false;
           this.#listeners.onSessions(line.sessions.map(({ id }) => id));
           // The first response may hold snapshots of any length, which another node would send from their start.
           if (isFirst) [arrivedMs, isCatchingUp] = [performance.now(), true];
@@ -88,9 +116,13 @@ export class Follower {
   }
 
   /** Throws if the node should be left. Even a single URL may lead to another node, through a load balancer. */
-  #checkSync(url: string, { sync }: Checkpoint, stayedMs: number, isCatchingUp: boolean): void {
-    const isCutOff = sync !== undefined && sync.newest_age_ms > SYNC_AGE_MS_MAX;
-    if (sync && !isCutOff) this.#failures = 0;
+  #checkSync(url: string, { sync, partial_sync }: Checkpoint, stayedMs: number, isCatchingUp: boolean): void {
+    const contact = sync ?? partial_sync;
+    const isCutOff = contact !== undefined && contact.newest_age_ms > SYNC_AGE_MS_MAX;
+    if (contact && !isCutOff) {
+      this.#failures = 0;
+      this.#tried.clear();
+    }
     if (sync && sync.oldest_age_ms <= SYNC_AGE_MS_MAX) {
       this.#staleStayMs = SYNC_AGE_MS_MAX;
       this.#failed.clear();
@@ -102,10 +134,22 @@ export class Follower {
     }
   }
 
+  /** Once every URL has failed, decides between an outage and a rejection. */
+  #classify(url: string, error: KindredError): void {
+    const isFirst = !this.#tried.has(url);
+    this.#tried.set(url, isRejection(error));
+    if (this.#tried.size < this.#transport.urls.length) return;
+    // A load balancer may have other nodes behind one URL, so a process that was up to date has time to try again.
+    if ([...this.#tried.values()].includes(true))
+      this.#state.distrust(this.#pauses?.isCatchingUp ? 0 : SYNC_AGE_MS_MAX);
+    if (isFirst) this.#pauses?.giveUpSoon();
+  }
+
   /** An outage is reported once for each URL and cause. */
   #report(url: string, error: KindredError): void {
     const isNew = this.#failed.get(url)?.message !== error.message;
     this.#failed.set(url, error);
+    this.#classify(url, error);
     this.#waiters.forEach((wake) => wake());
     if (isNew) notify(this.#listeners.onError, error);
   }

@@ -31,6 +31,13 @@ interface Exchange {
 /** The request certainly did not reach the node. */
 class NotSent extends KindredError {}
 
+class Untrusted extends NotSent {}
+
+/** Whether a node is up, but it and this process do not accept each other's credentials. */
+export function isRejection(error: KindredError): boolean {
+  return error.reason === 'CALLER_NOT_ALLOWED' || error instanceof Untrusted;
+}
+
 export class Transport {
   readonly urls: readonly string[];
   readonly #settings: BackendSettings;
@@ -166,10 +173,14 @@ async function refusal(url: string, response: IncomingMessage): Promise<Error> {
 }
 
 function notSent(url: string, cause: NodeJS.ErrnoException, socket: TLSSocket | null): KindredError {
-  const error = (advice: string, retryable: boolean) =>
-    new NotSent('UNREACHABLE', `cannot connect to ${url}: ${advice}`, { retryable, cause });
+  const error = (advice: string, retryable: boolean, Kind = NotSent) =>
+    new Kind('UNREACHABLE', `cannot connect to ${url}: ${advice}`, { retryable, cause });
   if (socket?.authorizationError) {
-    return error(`${cause.message}; set ca to the CA of the listener's certificate, which must name this host`, false);
+    // The nodes use the same certificate among themselves by default, so its expiry is an outage.
+    if (cause.code === 'CERT_HAS_EXPIRED' || cause.code === 'CERT_NOT_YET_VALID')
+      return error("its certificate is not valid now; renew it, or correct this machine's clock", false);
+    const advice = "set ca to the CA of the listener's certificate, which must name this host";
+    return error(`${cause.message}; ${advice}`, false, Untrusted);
   }
   if (cause.code === 'EPROTO') return error('the TLS handshake failed; use http:// for a plaintext listener', false);
   return error(`${cause.code ?? cause.message}; check that the node runs, and that this is its listen.backend`, true);

@@ -1,17 +1,20 @@
 // Checks a request in the Rust client's order: the proof, its nonce, the token with the proven key, and first use.
-import { type Clock, steadyWallClock } from './clock.js';
-import { Nonces } from './nonces.js';
+import { issueNonce, verifyNonce } from './nonces.js';
 import { verifyProof } from './proof.js';
-import { ReplayCache } from './replay.js';
+import { proofId, ReplayCache } from './replay.js';
 import { type HttpRefusal, toResponse } from './response.js';
 import type { SessionState } from './state.js';
-import { badProof, isRefusal, noToken, type Outcome, type Scheme, type Session } from './verdict.js';
+import { badProof, isRefusal, noToken, type Outcome, type Refusal, type Scheme, type Session } from './verdict.js';
 
 export interface CheckSettings {
   requireDpop: boolean;
-  origins: readonly string[];
+  publicUrls: readonly string[];
   nonceKey: Uint8Array;
+  /** Whether the app has chosen `nonceKey`. Otherwise the cluster's keys take precedence. */
+  isNonceKeyFixed: boolean;
   proofsMax: number;
+  /** Records a proof in the replay cache that processes share, and returns a refusal unless this is its first use. */
+  useShared?: (id: string) => Promise<Refusal | undefined>;
 }
 
 export interface HttpRequest {
@@ -28,15 +31,11 @@ export type HttpAnswer = { session: Session; headers: Record<string, string> } |
 export class Checker {
   readonly #state: SessionState;
   readonly #settings: CheckSettings;
-  readonly #nowMs: () => number;
-  readonly #nonces: Nonces;
   readonly #used: ReplayCache;
 
-  constructor(state: SessionState, settings: CheckSettings, clock: Clock) {
+  constructor(state: SessionState, settings: CheckSettings) {
     this.#state = state;
     this.#settings = settings;
-    this.#nowMs = steadyWallClock(clock);
-    this.#nonces = new Nonces(settings.nonceKey, this.#nowMs());
     this.#used = new ReplayCache(settings.proofsMax);
   }
 
@@ -49,13 +48,13 @@ export class Checker {
     else outcome = scheme === 'DPoP' ? badProof('DPOP_REQUIRED') : await this.#state.check(token);
     const answer = isRefusal(outcome) ? toResponse(outcome, scheme) : { session: outcome.session, headers: {} };
     // Every response has a new nonce, so that an active device never has to repeat a request.
-    if (scheme === 'DPoP') Object.assign(answer.headers, { 'dpop-nonce': this.#nonces.issue(this.#nowMs()) });
+    if (scheme === 'DPoP') Object.assign(answer.headers, { 'dpop-nonce': this.#newNonce() });
     return answer;
   }
 
   /** Checks the answer to a WebSocket's challenge. Its nonce is used once, so it needs no replay cache. */
   async checkSocket(url: string, nonce: string, token: string, dpop: string): Promise<Outcome> {
-    const proof = await verifyProof(dpop, { method: 'GET', url, origins: this.#settings.origins, token });
+    const proof = await verifyProof(dpop, { method: 'GET', url, publicUrls: this.#settings.publicUrls, token });
     if (isRefusal(proof)) return proof;
     return proof.nonce === nonce ? this.#state.check(token, proof.holder) : badProof('DPOP_NONCE_UNKNOWN');
   }
@@ -64,13 +63,26 @@ export class Checker {
     if (text === undefined) return badProof('DPOP_MISSING');
     // A proxy may join repeated headers with commas.
     if (others.length > 0 || text.includes(',')) return badProof('DPOP_REPEATED');
-    const proof = await verifyProof(text, { method, url, origins: this.#settings.origins, token });
+    const proof = await verifyProof(text, { method, url, publicUrls: this.#settings.publicUrls, token });
     if (isRefusal(proof)) return proof;
-    const nonce = this.#nonces.verify(proof.nonce, this.#nowMs());
+    const { nonceSource } = this.#state;
+    const nonce = verifyNonce(proof.nonce, this.#nonceSecrets, nonceSource.nowMs());
     if (isRefusal(nonce)) return nonce;
+    const issuedMs = nonceSource.toCacheMs(nonce.issuedMs);
     const outcome = await this.#state.check(token, proof.holder);
     // Anyone can make proofs, so only those with a valid token take space in the cache.
-    return isRefusal(outcome) ? outcome : (this.#used.use(proof, nonce.issuedMs, this.#nowMs()) ?? outcome);
+    if (isRefusal(outcome)) return outcome;
+    const refusal = this.#used.use(proof, issuedMs, nonceSource.toCacheMs(nonceSource.nowMs()));
+    return refusal ?? (await this.#settings.useShared?.(proofId(proof).toString('hex'))) ?? outcome;
+  }
+
+  #newNonce(): string {
+    return issueNonce(this.#nonceSecrets[0]!, this.#state.nonceSource.nowMs());
+  }
+
+  get #nonceSecrets(): Uint8Array[] {
+    const { nonceKey, isNonceKeyFixed } = this.#settings;
+    return isNonceKeyFixed ? [nonceKey] : [...this.#state.nonceSource.secrets, nonceKey];
   }
 }
 

@@ -6,42 +6,29 @@ import { NONCE_SKEW_MS_MAX, NONCE_TTL_MS } from '../limits.js';
 import { decode } from './jws.js';
 import { badProof, type Refusal } from './verdict.js';
 
-const ISSUER_BYTES = 8;
+const ISSUER = randomBytes(8);
 const BODY_BYTES = 16;
 const TAG_BYTES = 16;
 
-export class Nonces {
-  readonly #key: Buffer;
-  /** Tells this process's nonces from those of other and earlier processes with the same key. */
-  readonly #issuer = randomBytes(ISSUER_BYTES);
-  readonly #startedMs: number;
+export function issueNonce(secret: Uint8Array, nowMs: number): string {
+  const body = Buffer.concat([ISSUER], BODY_BYTES);
+  body.writeBigInt64BE(BigInt(nowMs), ISSUER.length);
+  return Buffer.concat([body, tag(secret, body)]).toString('base64url');
+}
 
-  constructor(secret: Uint8Array, startedMs: number) {
-    this.#key = createHash('sha512').update('kindred dpop nonce key').update(secret).digest();
-    this.#startedMs = startedMs;
-  }
+/** Returns when the nonce was issued, if it is current and genuine under one of the secrets. */
+export function verifyNonce(nonce: string, secrets: Uint8Array[], nowMs: number): { issuedMs: number } | Refusal {
+  const bytes = decode(nonce, BODY_BYTES + TAG_BYTES);
+  if (!bytes) return badProof('DPOP_NONCE_UNKNOWN');
+  const body = bytes.subarray(0, BODY_BYTES);
+  const isGenuine = secrets.some((secret) => timingSafeEqual(bytes.subarray(BODY_BYTES), tag(secret, body)));
+  if (!isGenuine) return badProof('DPOP_NONCE_UNKNOWN');
+  const issuedMs = Number(body.readBigInt64BE(ISSUER.length));
+  const ageMs = nowMs - issuedMs;
+  return ageMs >= -NONCE_SKEW_MS_MAX && ageMs <= NONCE_TTL_MS ? { issuedMs } : badProof('DPOP_NONCE_STALE');
+}
 
-  issue(nowMs: number): string {
-    const body = Buffer.concat([this.#issuer], BODY_BYTES);
-    body.writeBigInt64BE(BigInt(nowMs), ISSUER_BYTES);
-    return Buffer.concat([body, this.#tag(body)]).toString('base64url');
-  }
-
-  /** Returns when the nonce was issued, if it is genuine and current. */
-  verify(nonce: string, nowMs: number): { issuedMs: number } | Refusal {
-    const bytes = decode(nonce, BODY_BYTES + TAG_BYTES);
-    if (!bytes || !timingSafeEqual(bytes.subarray(BODY_BYTES), this.#tag(bytes.subarray(0, BODY_BYTES)))) {
-      return badProof('DPOP_NONCE_UNKNOWN');
-    }
-    const issuedMs = Number(bytes.readBigInt64BE(ISSUER_BYTES));
-    const isOwn = this.#issuer.equals(bytes.subarray(0, ISSUER_BYTES));
-    // The process that this one replaces accepted nonces up to the permitted skew ahead of its clock.
-    const mayPrecedeStart = !isOwn && issuedMs <= this.#startedMs + NONCE_SKEW_MS_MAX;
-    const isCurrent = issuedMs >= nowMs - NONCE_TTL_MS && issuedMs <= nowMs + NONCE_SKEW_MS_MAX;
-    return isCurrent && !mayPrecedeStart ? { issuedMs } : badProof('DPOP_NONCE_STALE');
-  }
-
-  #tag(body: Buffer): Buffer {
-    return createHmac('sha256', this.#key).update(body).digest().subarray(0, TAG_BYTES);
-  }
+function tag(secret: Uint8Array, body: Buffer): Buffer {
+  const key = createHash('sha512').update('kindred dpop nonce key').update(secret).digest();
+  return createHmac('sha256', key).update(body).digest().subarray(0, TAG_BYTES);
 }

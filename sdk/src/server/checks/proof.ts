@@ -4,8 +4,8 @@ import { calculateJwkThumbprint, type CryptoKey, importJWK, type JWK } from 'jos
 import { isObject, type JsonObject, parseObject } from '../json.js';
 import { JTI_BYTES_MAX, PROOF_BYTES_MAX } from '../limits.js';
 import { decode, isSignedBy, split } from './jws.js';
-import { isSameUrl } from './url.js';
-import { badProof, isRefusal, malformedProof, type Refusal } from './verdict.js';
+import { expectedUrls, normalizeUrl } from './url.js';
+import { badProof, isRefusal, malformedProof, type Refusal, wrongUrl } from './verdict.js';
 
 /** The members of a JWK that hold private or symmetric key material (RFC 7518 §6). */
 const PRIVATE_MEMBERS = ['d', 'p', 'q', 'dp', 'dq', 'qi', 'oth', 'k'];
@@ -15,7 +15,7 @@ const COORDINATE_BYTES = 32;
 export interface Expected {
   method: string;
   url: string;
-  origins: readonly string[];
+  publicUrls: readonly string[];
   token: string;
 }
 
@@ -42,7 +42,9 @@ export async function verifyProof(proof: string, expected: Expected): Promise<Pr
   if (typeof iat !== 'number') return malformedProof('iat must be a number of seconds since 1970');
   if (!parts.signature || !(await isSignedBy(proof, signer.key))) return badProof('DPOP_SIGNATURE');
   if (htm !== expected.method) return badProof('DPOP_METHOD');
-  if (!isSameUrl(htu, expected.url, expected.origins)) return badProof('DPOP_URL');
+  const signedUrl = normalizeUrl(htu);
+  const urls = expectedUrls(expected.url, expected.publicUrls);
+  if (!signedUrl || !urls.includes(signedUrl)) return wrongUrl(signedUrl, urls);
   if (ath !== createHash('sha256').update(expected.token).digest('base64url')) return badProof('DPOP_TOKEN_HASH');
   if (typeof nonce !== 'string') return badProof('DPOP_NONCE_MISSING');
   return { holder: await calculateJwkThumbprint(signer.jwk), jti, nonce };

@@ -11,6 +11,11 @@ import { badProof, type Refusal, UNDETERMINED } from './verdict.js';
 const EXPIRY_BATCH = 8;
 const ID_BYTES = 16;
 
+/** The id covers the key, so that no device can use up another's `jti`. The Python package computes the same. */
+export function proofId({ holder, jti }: Pick<Proof, 'holder' | 'jti'>): Buffer {
+  return createHash('sha256').update(`${holder}.${jti}`).digest().subarray(0, ID_BYTES);
+}
+
 export class ReplayCache {
   readonly #capacity: number;
   readonly #issuedMs = new Map<string, number>();
@@ -24,9 +29,8 @@ export class ReplayCache {
   }
 
   /** Records a proof, and returns a refusal unless this is its first use. `issuedMs` is the time of its nonce. */
-  use({ holder, jti }: Pick<Proof, 'holder' | 'jti'>, issuedMs: number, nowMs: number): Refusal | undefined {
-    // The id covers the key, so that no device can use up another's `jti`.
-    const id = createHash('sha256').update(holder).update(jti).digest().toString('latin1', 0, ID_BYTES);
+  use(proof: Pick<Proof, 'holder' | 'jti'>, issuedMs: number, nowMs: number): Refusal | undefined {
+    const id = proofId(proof).toString('latin1');
     for (let count = 0; count < EXPIRY_BATCH; count++) this.#dropFirstBefore(nowMs - NONCE_TTL_MS);
     if (this.#issuedMs.has(id)) return badProof('DPOP_REPLAYED');
     if (issuedMs < this.#floorMs) return badProof('DPOP_NONCE_STALE');

@@ -1,8 +1,9 @@
 // The keys and revocations that tokens are checked against, and the verdict rules of docs/reference/tokens.md.
 import { type CryptoKey, importJWK, type JWK } from 'jose';
-import type { FeedLine } from '../backend/feed-lines.js';
+import type { Checkpoint, FeedLine } from '../backend/feed-lines.js';
 import { EXPIRY_LEEWAY_S, FAIL_STATIC_MS, KEYS_CURRENT_MS } from '../limits.js';
 import type { Clock } from './clock.js';
+import { NonceSource } from './nonce-source.js';
 import { type KeySet, verifyToken } from './token.js';
 import { badToken, isRefusal, type Outcome, type Refusal, signedOut, SUSPENDED, UNDETERMINED } from './verdict.js';
 
@@ -11,6 +12,7 @@ const SWEEP_INTERVAL_MS = 600_000;
 
 /** Times are on the monotonic clock. The local wall clock is never used. */
 export class SessionState {
+  readonly nonceSource: NonceSource;
   readonly #clock: Clock;
   readonly #revoked = new Map<string, { reason: string; untilMs: number }>();
   /** For each session, when each source's notice ends. */
@@ -18,30 +20,37 @@ export class SessionState {
   #keys?: KeySet;
   /** The time up to which the revocations of all shards are complete. */
   #completeMs = -Infinity;
+  /** The same for single regions, until all shards have reported. */
+  readonly #regionCompleteMs = new Map<string, number>();
   /** The same for the most current shard: in effect, the last contact with the cluster. */
   #lastContactMs = -Infinity;
   /** The nodes' wall clock minus the monotonic clock. */
   #wallOffsetMs = 0;
   #sweptMs = -Infinity;
+  /** How long after the last contact sessions are accepted. */
+  #trustMs = FAIL_STATIC_MS;
 
   constructor(clock: Clock) {
     this.#clock = clock;
+    this.nonceSource = new NonceSource(clock);
   }
 
-  /** Whether the keys and all shards' revocations have arrived. */
+  /** Whether the sessions of at least one region are accepted. */
   get isReady(): boolean {
-    return this.#keys !== undefined && this.#completeMs > -Infinity;
+    return this.#keys !== undefined && this.#contactAgeMs < this.#trustMs;
   }
 
-  /** Whether the last contact is within the fail-static period. */
-  get isFresh(): boolean {
-    return this.#contactAgeMs < FAIL_STATIC_MS;
+  /** The age of the least current revocations in use. */
+  get ageMs(): number | undefined {
+    const completeMs =
+      this.#regionCompleteMs.size > 0 ? Math.min(...this.#regionCompleteMs.values()) : this.#completeMs;
+    return completeMs > -Infinity ? Math.round(this.#clock.monotonicMs() - completeMs) : undefined;
   }
 
   /** If `holder` is given, the token must be bound to the key with that thumbprint. */
   async check(text: string, holder?: string): Promise<Outcome> {
     const keys = this.#keys;
-    if (!keys || !this.isReady) return UNDETERMINED;
+    if (!keys || this.#lastContactMs === -Infinity) return UNDETERMINED;
     const token = await verifyToken(text, keys);
     if (isRefusal(token)) {
       return token.reason === 'TOKEN_KEY' && this.#contactAgeMs > KEYS_CURRENT_MS ? UNDETERMINED : token;
@@ -49,8 +58,10 @@ export class SessionState {
     if (holder !== undefined && holder !== token.holder) return badToken('TOKEN_HOLDER');
     const refusal = this.refusalOf(token.session.id);
     if (refusal) return refusal;
+    const completeMs = this.#regionCompleteMs.get(token.region) ?? this.#completeMs;
+    if (completeMs === -Infinity) return UNDETERMINED;
     // A token is stale only if it had expired while its home shard could still renew it.
-    const syncedMs = Math.max(this.#completeMs, this.#clock.monotonicMs() - FAIL_STATIC_MS) + this.#wallOffsetMs;
+    const syncedMs = Math.max(completeMs, this.#clock.monotonicMs() - FAIL_STATIC_MS) + this.#wallOffsetMs;
     const isExpired = syncedMs >= (token.expiresS + EXPIRY_LEEWAY_S) * 1_000;
     return isExpired ? badToken('TOKEN_EXPIRED') : { verdict: 'VALID', session: token.session };
   }
@@ -60,7 +71,7 @@ export class SessionState {
     const revoked = this.#revoked.get(id);
     if (revoked) return signedOut(revoked.reason);
     if (this.#isSuspended(id)) return SUSPENDED;
-    return this.isFresh ? undefined : UNDETERMINED;
+    return this.isReady ? undefined : UNDETERMINED;
   }
 
   async apply(line: FeedLine): Promise<void> {
@@ -80,18 +91,39 @@ export class SessionState {
         }
         return;
       case 'checkpoint':
-        this.#wallOffsetMs = line.now_ms - nowMs;
-        if (!line.sync) return;
-        // A lagging node takes nothing away from what another node has sent.
-        this.#completeMs = Math.max(this.#completeMs, nowMs - line.sync.oldest_age_ms);
-        this.#lastContactMs = Math.max(this.#lastContactMs, nowMs - line.sync.newest_age_ms);
-        if (nowMs - this.#sweptMs >= SWEEP_INTERVAL_MS) this.#sweep(nowMs);
+        return this.#applyCheckpoint(line, nowMs);
     }
+  }
+
+  /** Shortens the fail-static period until the next checkpoint, because the cluster is up and ends sessions. */
+  distrust(trustMs: number): void {
+    this.#trustMs = Math.min(this.#trustMs, trustMs);
   }
 
   /** Makes every later verdict UNDETERMINED, because no more revocations will arrive. */
   invalidate(): void {
     this.#completeMs = this.#lastContactMs = -Infinity;
+    this.#regionCompleteMs.clear();
+  }
+
+  #applyCheckpoint(line: Checkpoint, nowMs: number): void {
+    this.#wallOffsetMs = line.now_ms - nowMs;
+    this.nonceSource.apply(line);
+    const sync = line.sync ?? line.partial_sync;
+    if (!sync) return;
+    this.#trustMs = FAIL_STATIC_MS;
+    // A lagging node takes nothing away from what another node has sent.
+    const latest = (knownMs = this.#completeMs) => Math.max(knownMs, nowMs - sync.oldest_age_ms);
+    if (line.sync) {
+      this.#completeMs = latest();
+      this.#regionCompleteMs.clear();
+    } else if (this.#completeMs === -Infinity) {
+      for (const region of line.partial_sync?.regions ?? []) {
+        this.#regionCompleteMs.set(region, latest(this.#regionCompleteMs.get(region)));
+      }
+    }
+    this.#lastContactMs = Math.max(this.#lastContactMs, nowMs - sync.newest_age_ms);
+    if (nowMs - this.#sweptMs >= SWEEP_INTERVAL_MS) this.#sweep(nowMs);
   }
 
   get #contactAgeMs(): number {

@@ -19,6 +19,7 @@ export interface KeySet {
 
 export interface Token {
   session: Session;
+  region: string;
   expiresS: number;
   /** The thumbprint of the device key. */
   holder: string;
@@ -44,7 +45,12 @@ export async function verifyToken(token: string, { issuer, keys }: KeySet): Prom
   if (claims.aud !== 'kindred-edge') return badToken('TOKEN_AUDIENCE');
   if (claims.hr !== kid.slice(0, kid.lastIndexOf('.'))) return badToken('TOKEN_REGION');
   const role = (['primary', 'companion'] as const).find((known) => known === claims.device_role);
-  return { session: { account, id: claims.sid, role }, expiresS: claims.exp, holder: claims.cnf.jkt };
+  return {
+    session: { account, id: claims.sid, role },
+    region: claims.hr,
+    expiresS: claims.exp,
+    holder: claims.cnf.jkt,
+  };
 }
 
 const TEXTS = ['sid', 'iss', 'aud', 'client_id', 'jti', 'sub', 'hr'] as const;

@@ -12,10 +12,14 @@ function splitOrigin(url: string): { origin: string; rest: string } | undefined 
   return { origin, rest: url.slice(matched.length) };
 }
 
-/** Normalizes an origin such as `https://chat.example`. Returns undefined for anything else. */
-export function parseOrigin(text: string): string | undefined {
-  const parts = splitOrigin(text.trim());
-  return parts?.rest === '' || parts?.rest === '/' ? parts.origin : undefined;
+/** Normalizes an origin with an optional path prefix, to a form without a final slash. */
+export function parsePublicUrl(text: string): string | undefined {
+  return /[?#]/.test(text) ? undefined : normalizeUrl(text.trim())?.replace(/\/$/, '');
+}
+
+export function normalizeUrl(url: string): string | undefined {
+  const parts = splitOrigin(url);
+  return parts && parts.origin + normalizePath(parts.rest);
 }
 
 /** Plain concatenation would let a `Host` with `/` or `?` hide the real path. A bad host leaves only the target. */
@@ -25,13 +29,19 @@ export function requestUrl(scheme: string, host: string, target: string): string
   return parts?.rest === '' ? parts.origin + target : target;
 }
 
-/** Whether `htu` names the URL `requested`. If there are `origins`, they replace the origin of `requested`. */
-export function isSameUrl(htu: string, requested: string, origins: readonly string[]): boolean {
-  const [signed, own] = [splitOrigin(htu), splitOrigin(requested)];
-  const path = requested.startsWith('/') ? requested : own?.rest;
-  if (!signed || path === undefined) return false;
-  const isOwnOrigin = origins.length > 0 ? origins.includes(signed.origin) : signed.origin === own?.origin;
-  return isOwnOrigin && normalizePath(signed.rest) === normalizePath(path);
+/** The normalized URLs that a proof for `requested` may name. Any `publicUrls` replace the origin of `requested`. */
+export function expectedUrls(requested: string, publicUrls: readonly string[]): string[] {
+  const own = splitOrigin(requested);
+  const rest = requested.startsWith('/') ? requested : own?.rest;
+  if (rest === undefined) return [];
+  const path = normalizePath(rest);
+  if (publicUrls.length === 0) return own ? [own.origin + path] : [];
+  return publicUrls.flatMap((url) => {
+    const { origin, rest: prefix } = splitOrigin(url)!;
+    // A proxy may keep the prefix or remove it, and then turns the bare prefix into `/`.
+    if (prefix && path === '/') return [url + path, url];
+    return prefix && `${path}/`.startsWith(`${prefix}/`) ? [origin + path, url + path] : [url + path];
+  });
 }
 
 /** Removes the query, the fragment and dot segments. */
@@ -46,12 +56,12 @@ function normalizePath(rest: string): string {
   return `/${kept.join('/')}`;
 }
 
-/** Gives each byte one spelling. Delimiters keep theirs, because `/` and `%2F` name different resources. */
+/** Gives each byte one spelling, because proxies decode escapes such as `%40`. Only `%2F` and `/` stay distinct. */
 function normalizeEscapes(path: string): string {
   const bytes = Buffer.from(path).toString('latin1');
   return bytes.replace(/%([0-9a-fA-F]{2})|[^\w\-.~/:@!$&'()*+,;=]/g, (unit, digits?: string) => {
     const byte = digits ? parseInt(digits, 16) : unit.charCodeAt(0);
     const character = String.fromCharCode(byte);
-    return /[\w\-.~]/.test(character) ? character : `%${byte.toString(16).toUpperCase().padStart(2, '0')}`;
+    return /[\w\-.~:@!$&'()*+,;=]/.test(character) ? character : `%${byte.toString(16).toUpperCase().padStart(2, '0')}`;
   });
 }

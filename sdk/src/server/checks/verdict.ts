@@ -1,5 +1,6 @@
-// The results of a check, in the words of the sidecar. Advice is quoted in headers without escaping, so it never holds
-// anything from the request.
+// The results of a check, in the words of the sidecar. Advice is quoted in headers without escaping, so it holds
+// nothing from the request but normalized URLs.
+import { QUOTED_URL_CHARS_MAX } from '../limits.js';
 
 export type Role = 'primary' | 'companion';
 
@@ -43,7 +44,6 @@ const PROOF_ADVICE = {
   DPOP_SIGNATURE:
     "the DPoP proof's signature is wrong; sign with the key in its jwk, and for ES256 send r and s, not DER",
   DPOP_METHOD: 'the DPoP proof is for another method; set htm to the method of the request',
-  DPOP_URL: "the DPoP proof is for another URL; set htu to the request's URL, or configure the server's publicUrl",
   DPOP_TOKEN_HASH: "the DPoP proof is not for this token; set ath to the token's SHA-256 hash in base64url",
   DPOP_NONCE_MISSING: `the DPoP proof has no nonce; ${SIGN_AGAIN}`,
   DPOP_NONCE_STALE: `the DPoP nonce has expired; ${SIGN_AGAIN}`,
@@ -82,6 +82,13 @@ export function badToken(reason: keyof typeof TOKEN_ADVICE): Refusal {
 
 export function badProof(reason: keyof typeof PROOF_ADVICE): Refusal {
   return { verdict: 'PROOF_INVALID', reason, advice: PROOF_ADVICE[reason] };
+}
+
+export function wrongUrl(signed: string | undefined, expected: string[]): Refusal {
+  const quote = (text = '') => text.slice(0, QUOTED_URL_CHARS_MAX) || 'an invalid URL';
+  const cause = `the DPoP proof is for ${quote(signed)}, but the request is for ${quote(expected.join(' or '))}`;
+  const advice = `${cause}; if a proxy changes the URL, configure the server's public URL`;
+  return { verdict: 'PROOF_INVALID', reason: 'DPOP_URL', advice };
 }
 
 export function malformedProof(cause: string): Refusal {

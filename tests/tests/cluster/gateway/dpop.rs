@@ -129,7 +129,7 @@ pub async fn assert_copied_tokens_are_useless(
     assert_eq!(check(&strict, &signed(&copy, &strict).await).await, "TOKEN_HOLDER", "a copy learns nothing");
 }
 
-/// Waits, because a sidecar that has just started refuses what its predecessor may have accepted.
+/// Waits, because a new sidecar without nonces refuses what its predecessor may have accepted.
 async fn wait_valid(sidecar: &Sidecar, headers: impl AsyncFn() -> String) {
     wait_outcome(sidecar, "VALID", headers).await;
 }

@@ -16,7 +16,6 @@ use kindred_wire::status::{metadata, tombstone};
 
 use super::browser::{Browser, refusal, until_error};
 use super::site::Site;
-use crate::support::wait_for;
 
 const LIST: &str = "/kindred.session.v1.Session/ListSessions";
 const UNLINK: &str = "/kindred.session.v1.Session/Unlink";
@@ -191,12 +190,8 @@ async fn a_stolen_token_is_useless_where_dpop_is_required() {
             refusal(with_proof(&proxied, &laptop, &token, &list).await.watch(&laptop, 0).await),
             "PROOF_INVALID dpop"
         );
-        // In its first seconds, a replica accepts only its own nonces.
-        wait_for("the second replica to accept a nonce of the first", async || {
-            let signed = with_proof(&proxied, &laptop, &token, &list).await;
-            signed.at(&second.address).list(&laptop).await.map_err(|error| error.to_string())
-        })
-        .await;
+        let signed = with_proof(&proxied, &laptop, &token, &list).await;
+        signed.at(&second.address).list(&laptop).await.expect("the second replica accepts a nonce of the first");
 
         assert_reads_fail(&proxied.bearer(&token), &laptop, &token, "PROOF_INVALID dpop").await;
         assert_eq!(

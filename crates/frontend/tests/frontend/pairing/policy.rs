@@ -1,6 +1,7 @@
 //! Pairing under a linking policy and during an incident.
 
 use kindred_client::{Approve, Device, LinkedDevice};
+use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::code::MatchNumber;
 use kindred_core::id::TicketId;
 use kindred_core::limits::{QR_TICKET_TTL_MS, UNSCANNED_TICKET_KEPT_MS};
@@ -103,6 +104,18 @@ impl Companion {
         let access = Access::WatchSecret(self.opened.watch_secret.clone());
         Ok(cluster.client(&["east"]).watch_ticket(&self.ticket, access).next().await?.unwrap().event.unwrap())
     }
+}
+
+#[tokio::test]
+async fn node_opens_no_ticket_until_it_has_read_the_cluster_version() {
+    let (cluster, _) = Cluster::with_account("east").await;
+    roll_out(&cluster, LinkingPolicy { qr_ticket_ttl_ms: 20_000, ..LinkingPolicy::default() });
+    let client = cluster.client(&["north"]);
+    let device = candidate(&cluster);
+    cluster.groups.set_node_version(ClusterVersion::INITIAL);
+    assert_eq!(refusal_reason(client.open(&device, &requester(), cluster.request()).await), Reason::ShardUnavailable);
+    cluster.groups.set_node_version(ClusterVersion::LATEST);
+    assert_eq!(client.open(&device, &requester(), cluster.request()).await.unwrap().policy_version, 1);
 }
 
 #[tokio::test]

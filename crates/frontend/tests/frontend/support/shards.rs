@@ -157,8 +157,13 @@ impl Groups {
         self.set_cluster_version(ClusterVersion::INITIAL);
     }
 
-    pub fn set_cluster_version(&self, version: ClusterVersion) {
+    /// Leaves the registry as it is, as on a node that has not followed it yet.
+    pub fn set_node_version(&self, version: ClusterVersion) {
         *self.cluster_version.lock() = version;
+    }
+
+    pub fn set_cluster_version(&self, version: ClusterVersion) {
+        self.set_node_version(version);
         let mut groups = self.groups.lock();
         let records = &mut groups.get_mut(&self.map.directory[0]).unwrap().memory.records;
         let Some(Record::Registry(registry)) = records.get_mut(&Key::Registry) else { panic!("no registry") };

@@ -20,7 +20,7 @@ public sealed class KindredException(
 ) : IOException("$reason: $advice", cause) {
     /** Whether the same call may succeed later. */
     public val isRetryable: Boolean
-        get() = this is Unavailable || this is PromptRefused || reason == Reason.KEY_LOCKED
+        get() = (this is Unavailable && !isFinal) || this is PromptRefused || reason == Reason.KEY_LOCKED
 
     /** The cluster, or the state of this device, does not allow the call. */
     public class Refused internal constructor(
@@ -43,6 +43,8 @@ public sealed class KindredException(
         cause: Throwable? = null,
         /** A SIGNED_OUT status stays a doubt until the session has recognized this tombstone as its own. */
         internal val tombstone: Tombstone? = null,
+        /** A proxy has refused the request in a way that a retry cannot change. */
+        internal val isFinal: Boolean = false,
     ) : KindredException(reason, advice, metadata, cause)
 
     /** A committed tombstone has ended this device's session, and its key is deleted. */

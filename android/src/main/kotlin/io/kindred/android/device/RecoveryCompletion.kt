@@ -48,6 +48,7 @@ internal class RecoveryCompletion(private val client: Client, confirmIncident: S
             try {
                 readyIn = client.enrollment.withLock { checkStored(account, operation) }
             } catch (error: KindredException.Unavailable) {
+                if (error.isFinal) throw error
                 // The wait outlasts an outage, but a recovery without a wait has the usual deadline.
                 if (!isReported) throw error
                 atLeast = error.retryAfter

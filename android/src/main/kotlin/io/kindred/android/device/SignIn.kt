@@ -88,7 +88,8 @@ internal class SignIn(
             // Without an answer, a session counts as live.
             if (!record.hasSignedIn()) throw error
         } catch (error: KindredException.Refused) {
-            if (error.reason == Reason.CLUSTER_MISMATCH || store.read().hasRecovering()) throw error
+            val isUnusable = error.reason == Reason.CLUSTER_MISMATCH || error.reason == Reason.PROOF_INVALID
+            if (isUnusable || store.read().hasRecovering()) throw error
         }
         return store.read()
     }

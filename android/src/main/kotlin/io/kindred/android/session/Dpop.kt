@@ -55,6 +55,7 @@ internal class ReadCall<Reply : Any>(
 
     /** The token of the last attempt; null if the attempt failed before it had one. */
     private var sent: String? = null
+    private var refusedProofs = 0
 
     override suspend fun prepare(operation: Operation): Attempt {
         sent = null
@@ -66,6 +67,8 @@ internal class ReadCall<Reply : Any>(
         me.checkTombstone(error)
         if (error.reason == Reason.NONCE_STALE) return gateway.dpopNonces.keep(url.origin, error.metadata["dpop_nonce"])
         if (error.reason != Reason.PROOF_INVALID) return false
+        // A new token cannot cure a refused proof. One new proof can, if a proxy has sent the first twice.
+        if (error.metadata["credential"] == "dpop") return ++refusedProofs == 1
         // A renewal also corrects the clock.
         me.tokens.renew(sent ?: return false, operation)
         return true

@@ -6,6 +6,7 @@ import io.kindred.android.KindredException
 import io.kindred.android.Limits
 import io.kindred.android.LinkRequest
 import io.kindred.android.Purpose
+import io.kindred.android.Reason
 import io.kindred.android.device.SignedRequest
 import io.kindred.android.device.Topic
 import io.kindred.android.encoding.Arguments
@@ -117,7 +118,8 @@ internal class Decision(
         try {
             client.gateway.unary(call, operation)
         } catch (error: KindredException) {
-            if (!error.isRetryable && error !is KindredException.KeyFailed) onRefusal()
+            val mayHaveApplied = error is KindredException.KeyFailed || error.reason == Reason.UNREACHABLE
+            if (!error.isRetryable && !mayHaveApplied) onRefusal()
             throw error
         }
 

@@ -9,6 +9,7 @@ import io.kindred.android.incompleteReply
 import io.kindred.android.stored.StoredToken
 import io.kindred.android.transport.Methods
 import io.kindred.android.transport.Operation
+import io.kindred.android.withAdvice
 import io.kindred.session.v1.RenewTokenRequest
 import kotlinx.coroutines.sync.withLock
 import kotlin.math.abs
@@ -26,7 +27,7 @@ internal class Tokens(private val me: Identity) {
         try {
             return renew(token.jwt, operation.step(client.gateway.optionalStep))
         } catch (error: KindredException) {
-            if (!error.isRetryable && error.reason != Reason.ACCOUNT_LOCKED) throw error
+            if (!error.isRetryable && error.reason !in setOf(Reason.ACCOUNT_LOCKED, Reason.UNREACHABLE)) throw error
             val retryAfterMs = (error as? KindredException.Unavailable)?.retryAfter?.inWholeMilliseconds ?: 0
             val postponed = stored(token.jwt, maxOf(RENEWAL_PAUSE_MS, retryAfterMs))
             me.cache { if (this.token == token) this.token = postponed }
@@ -52,7 +53,12 @@ internal class Tokens(private val me: Identity) {
                 val message = RenewTokenRequest.newBuilder().setProof(it).setHomeRegion(me.homeRegion).setToken(last)
                 message.setDeviceWallMs(maxOf(1, System.currentTimeMillis()))
             }
-        val reply = me.send(operation, request)
+        val reply =
+            try {
+                me.send(operation, request)
+            } catch (error: KindredException.Refused) {
+                throw if (error.reason == Reason.PROOF_INVALID) error.withAdvice(KEY_REPLACED) else error
+            }
         if (!isHeaderWord(reply.token.jwt)) throw incompleteReply("token")
         val renewed = stored(reply.token.jwt, reply.token.renewAfterMs)
         client.store.updateCache {
@@ -68,6 +74,9 @@ internal class Tokens(private val me: Identity) {
     }
 
     private companion object {
+        const val KEY_REPLACED =
+            "the cluster has another key for this session, as after a restored backup; call reset and signIn"
+
         /** How long callers get the old token without waiting, after its renewal has failed. */
         const val RENEWAL_PAUSE_MS = 20_000L
 

@@ -11,6 +11,7 @@ import io.kindred.android.rpc.ErrorInfo
 import io.kindred.android.rpc.RetryInfo
 import io.kindred.android.rpc.Status
 import io.kindred.session.v1.Tombstone
+import okhttp3.Response
 import java.io.IOException
 import java.net.ConnectException
 import java.net.UnknownHostException
@@ -21,6 +22,9 @@ import kotlin.time.Duration.Companion.nanoseconds
 import kotlin.time.Duration.Companion.seconds
 
 private const val QUOTED_CHARS = 200
+
+/** The usual proxies all accept a header of this size. */
+private const val HEADER_BYTES_SAFE = 4096
 
 private val TRANSIENT =
     setOf(
@@ -47,6 +51,22 @@ internal fun unreachable(url: String, detail: String, cause: IOException? = null
     return KindredException.Unavailable(Reason.UNREACHABLE, advice, cause = cause)
 }
 
+/** A proxy's refusal of a request's size, which a retry cannot change. NGINX answers a long header with 400. */
+internal fun tooLarge(url: String, response: Response): KindredException? {
+    val status = response.code()
+    val tokenBytes = response.request().header("Authorization").orEmpty().length
+    val isHeaderTooLong = status == 431 || (status == 400 && tokenBytes > HEADER_BYTES_SAFE)
+    val size =
+        when {
+            status == 413 -> "a body of ${response.request().body()?.contentLength()}"
+            isHeaderTooLong -> "an Authorization header of $tokenBytes"
+            else -> return null
+        }
+    val cause = "the request, with $size bytes, is too large"
+    val advice = "$url answered HTTP $status: $cause; shorten it, or raise the proxy's limit"
+    return KindredException.Unavailable(Reason.UNREACHABLE, advice, mapOf("http_status" to "$status"), isFinal = true)
+}
+
 /** For an HTTP response that is not the gateway's. The call is retried, because a proxy's fault may pass. */
 internal fun fromIntermediary(url: String, status: Int): KindredException {
     val remedy =
@@ -54,7 +74,6 @@ internal fun fromIntermediary(url: String, status: Int): KindredException {
             511, in 300..399 -> "check the URL; the network may also want the user to sign in on a web page first"
             in 500..599 -> "a proxy cannot reach the gateway; try again later"
             429 -> "a proxy limits the rate of requests; try again later"
-            413 -> "the request is too large for a proxy; its operator must raise the proxy's limit"
             401, 403, 407 -> "a proxy or firewall refuses the request; ask its operator"
             else -> "check the URL, and that the site's proxy forwards /kindred. paths to the gateway"
         }

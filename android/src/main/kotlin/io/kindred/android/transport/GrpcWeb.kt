@@ -11,6 +11,7 @@ import kotlinx.coroutines.flow.Flow
 import kotlinx.coroutines.flow.buffer
 import kotlinx.coroutines.flow.callbackFlow
 import kotlinx.coroutines.launch
+import okhttp3.ConnectionPool
 import okhttp3.HttpUrl
 import okhttp3.MediaType
 import okhttp3.OkHttpClient
@@ -21,7 +22,11 @@ import java.io.IOException
 import java.io.InterruptedIOException
 import java.util.concurrent.Executors
 import java.util.concurrent.TimeUnit
+import java.util.concurrent.atomic.AtomicBoolean
+import java.util.concurrent.atomic.AtomicReference
 import kotlin.time.Duration
+import kotlin.time.Duration.Companion.seconds
+import kotlin.time.TimeSource
 
 /**
  * The threads for all blocking work. The interceptor blocks threads of OkHttp's dispatcher or of `Dispatchers.IO` while
@@ -38,6 +43,7 @@ internal val HttpUrl.bare: HttpUrl get() = newBuilder().username("").password(""
 /** Makes single gRPC-Web exchanges. */
 internal class GrpcWeb(private val url: String, http: OkHttpClient, private val onDpopNonce: (String?) -> Unit) {
     private val http = http.newBuilder().followRedirects(false).callTimeout(0, TimeUnit.MILLISECONDS).build()
+    private val pool = AtomicReference(http.connectionPool())
 
     /**
      * Emits [StreamItem.Opened] and the messages. Fails unless the status is OK, and after [idle] without a byte.
@@ -53,8 +59,12 @@ internal class GrpcWeb(private val url: String, http: OkHttpClient, private val 
         val request = Request.Builder().url("$url/${call.method.name}").header("x-grpc-web", "1")
         for ((name, value) in attempt.headers) request.header(name, value)
         request.post(RequestBody.create(CONTENT_TYPE, Frames.encode(attempt.message.toByteArray())))
-        val client = http.newBuilder().readTimeout(idle.inWholeMilliseconds, TimeUnit.MILLISECONDS).build()
-        val exchange = client.newCall(request.build())
+        val connections = pool.get()
+        val client = http.newBuilder().connectionPool(connections)
+        client.readTimeout(idle.inWholeMilliseconds, TimeUnit.MILLISECONDS)
+        val exchange = client.build().newCall(request.build())
+        val silenceStart = TimeSource.Monotonic.markNow() + SILENCE
+        val isAnswered = AtomicBoolean()
         val watchdog = launch {
             delay(responseTimeout)
             close(explain(InterruptedIOException("timed out")))
@@ -64,13 +74,27 @@ internal class GrpcWeb(private val url: String, http: OkHttpClient, private val 
             val result = runCatching {
                 exchange.execute().use { response ->
                     watchdog.cancel()
+                    isAnswered.set(true)
                     read(call, response) { trySendBlocking(it) }
                 }
             }
+            if (result.exceptionOrNull() is InterruptedIOException) abandon(connections)
             close(result.exceptionOrNull()?.let(::explain))
         }
-        awaitClose(exchange::cancel)
+        awaitClose {
+            exchange.cancel()
+            if (!isAnswered.get() && silenceStart.hasPassedNow()) abandon(connections)
+        }
     }.buffer(Channel.RENDEZVOUS)
+
+    /**
+     * OkHttp keeps using an HTTP/2 connection that has gone silent, as after a change of networks. It may only be slow,
+     * and may carry the app's own requests, so it stays open while later exchanges use a new pool.
+     */
+    private fun abandon(connections: ConnectionPool) {
+        if (!pool.compareAndSet(connections, ConnectionPool())) return
+        if (connections !== http.connectionPool()) threads.execute(connections::evictAll)
+    }
 
     private fun <Reply : Any> read(call: Call<Reply>, response: Response, send: (StreamItem<Reply>) -> Unit) {
         onDpopNonce(response.header("dpop-nonce"))
@@ -80,7 +104,8 @@ internal class GrpcWeb(private val url: String, http: OkHttpClient, private val 
             return
         }
         val isGrpc = response.code() == 200 && response.header("content-type").orEmpty().startsWith("application/grpc")
-        val body = response.body()?.takeIf { isGrpc } ?: throw fromIntermediary(url, response.code())
+        val body = response.body()?.takeIf { isGrpc }
+            ?: throw tooLarge(url, response) ?: fromIntermediary(url, response.code())
         send(StreamItem.Opened)
         val trailers = Frames.read(body.source()) { send(StreamItem.Message(call.method.parser.parseFrom(it))) }
         fromStatus(url, trailers::get)?.let { throw it }
@@ -93,5 +118,8 @@ internal class GrpcWeb(private val url: String, http: OkHttpClient, private val 
 
     private companion object {
         val CONTENT_TYPE: MediaType = MediaType.get("application/grpc-web+proto")
+
+        /** An exchange that is cancelled sooner says nothing about its connection. */
+        val SILENCE = 2.seconds
     }
 }

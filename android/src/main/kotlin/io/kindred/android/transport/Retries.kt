@@ -32,10 +32,10 @@ internal class Retries(private val call: Call<*>) {
         try {
             if (call.repair(error, operation) && ++repairs <= Limits.REPAIRS) return null
         } catch (outage: KindredException.Unavailable) {
-            return outage
+            return outage.takeUnless { it.isFinal } ?: throw outage
         }
         repairs = 0
-        return error as? KindredException.Unavailable ?: throw error
+        return (error as? KindredException.Unavailable)?.takeUnless { it.isFinal } ?: throw error
     }
 
     /** Waits for the next attempt, or throws if the deadline leaves no time for one. */
