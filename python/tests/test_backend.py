@@ -50,12 +50,27 @@ def test_each_call_and_its_events(cluster):
     assert run(backend.delete_account(account, reason="left")) == [phone.session]
 
     found = run(events_until(backend.events(since_ms=0), account, events.AccountDeleted))
-    kinds = [events.AccountRegistered, *[events.SessionLinked] * 2, *[events.SessionEnded] * 3, events.AccountDeleted]
+    kinds = [events.AccountRegistered, *[events.SessionLinked] * 2, events.AccountLocked, events.AccountUnlocked]
+    kinds += [*[events.SessionEnded] * 3, events.AccountDeleted]
     assert [type(event) for event in found] == kinds
     assert [event.sequence for event in found] == list(range(found[0].sequence, found[0].sequence + len(kinds)))
+    assert {event.generation for event in found} == {listed.generation} == {0}
     assert (found[1].session.name, found[1].approver) == ("Ann's laptop é", phone.session)
-    assert (found[4].session.id, found[4].actor.type) == (tablet.session, "backend")
-    assert (found[4].actor.reason, found[4].timestamp.utcoffset().total_seconds()) == ("password_changed", 0)
+    assert (found[6].session.id, found[6].actor.type) == (tablet.session, "backend")
+    assert (found[6].actor.reason, found[6].timestamp.utcoffset().total_seconds()) == ("password_changed", 0)
+
+
+@pytest.mark.parametrize("call", ["revoke_access", "sign_out_all", "cancel_recovery"])
+def test_a_backend_ends_a_recovery(cluster, call):
+    backend = cluster.backend()
+    phone = cluster.register()
+    cluster.cli("phone", "--keys", cluster.new_key_file(), "recover", phone.account, "--name", "thief")
+    recovery = run(backend.list_sessions(phone.account)).recovery
+    assert recovery.name == "thief"
+    arguments = {"sign_out_all": {"keep_primary": True}, "cancel_recovery": {"recovery": recovery.id}}.get(call, {})
+    run(getattr(backend, call)(phone.account, reason="password_changed", **arguments))
+    listed = run(backend.list_sessions(phone.account))
+    assert (listed.recovery, [each.id for each in listed.sessions]) == (None, [phone.session])
 
 
 def test_the_events_of_a_recovery(cluster):

@@ -1,5 +1,7 @@
 """The decisions, with a manual clock and without a cluster."""
 
+import asyncio
+import dataclasses
 import json
 import random
 import re
@@ -21,9 +23,9 @@ VALID_CASE = next(case for case in VECTORS["cases"] if case["verdict"] == "VALID
 DAY_MS = 24 * 3_600_000
 
 
-def new_checker(case, line=None):
+def new_checker(case, line=None, enforces_locks=False):
     clock = ManualClock(VECTORS["now_ms"] - DAY_MS)
-    state = State(clock)
+    state = State(clock, enforces_locks)
     key = derive_key(bytes.fromhex(VECTORS["nonce_key"]))
     checker = Checker(state, CheckSettings(key, require_dpop=case["require_dpop"]))
     clock.elapsed_ms = DAY_MS
@@ -186,3 +188,23 @@ def test_a_line_with_a_wrong_field_raises_only_value_error():
         with suppress(ValueError):
             state.apply({name: damage(value) for name, value in rng.choice(lines).items()})
     assert (verdict_of(state, "s"), state.refusal("s").reason) == ("SIGNED_OUT", "")
+
+
+@pytest.mark.parametrize(("is_lock", "enforces_locks"), [(True, True), (True, False), (False, False)])
+def test_a_floor_refuses_earlier_tokens_and_ends_their_watches(is_lock, enforces_locks):
+    checker = new_checker(VALID_CASE, enforces_locks=enforces_locks)
+    state = checker.state
+    session = state.check(VALID_CASE["authorization"].split()[1], None)
+
+    async def is_watch_ended():
+        watch = asyncio.create_task(state.until_refused(session))
+        await asyncio.sleep(0)
+        floors = [{"sub": "ann", "auth_epoch": epoch, "lock": is_lock, "keep_ms": DAY_MS} for epoch in (2, 0)]
+        state.apply({"type": "token_floors", "accounts": floors})
+        await asyncio.sleep(0)
+        return not watch.cancel()
+
+    applies = enforces_locks or not is_lock
+    assert run(is_watch_ended()) == applies
+    assert decide(checker, VALID_CASE)["verdict"] == ("STALE" if applies else "VALID")
+    assert state.recheck(dataclasses.replace(session, auth_epoch=2)) is None

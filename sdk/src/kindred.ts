@@ -171,9 +171,15 @@ export class Kindred extends Client {
     return this.#asSession(options, (me, signal) => rotateKey(me, options.algorithm, signal));
   }
 
-  /** Returns the session's token. It is bound to the device key; prefer `fetch` or `authorize`. */
-  token(options?: CallOptions): Promise<string> {
-    return this.#asSession(options, async (me, signal) => (await this.#tokens.get(me, signal)).jwt);
+  /**
+   * Returns the session's token. It is bound to the device key; prefer `fetch` or `authorize`. Pass `renew` after a
+   * server has refused it as STALE.
+   */
+  token(options?: CallOptions & { renew?: boolean }): Promise<string> {
+    return this.#asSession(options, async (me, signal) => {
+      if (options?.renew) await this.#tokens.renewNow(me, signal);
+      return (await this.#tokens.get(me, signal)).jwt;
+    });
   }
 
   /**

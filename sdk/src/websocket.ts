@@ -37,6 +37,9 @@ export async function openWebSocket(
       if (!hasReason(refusal, 'PROOF_INVALID')) throw refusal;
       // A close code proves nothing. This read finds a tombstone, or renews a token that the cluster also refuses.
       await kindred.listDevices({ signal });
+      // The cluster itself accepts a token that is below a floor.
+      if ((refusal as KindredError).metadata.close_reason?.startsWith('STALE'))
+        await kindred.token({ signal, renew: true });
       return connect(kindred, target, options, signal);
     }
   });

@@ -70,8 +70,11 @@ test('the code of SERVER.md checks requests, sockets and webhooks', async () => 
   const linkedDevice = `
     import { Kindred, memoryStorage } from '@kindred/sdk';
     globalThis.WebSocket ??= (await import('ws')).WebSocket;
-    const kindred = await Kindred.open({ url: '${cluster.url}', storage: memoryStorage(), device: { name: 'phone' } });
-    await kindred.register({ account: 'bea' });
+    const open = (name) => Kindred.open({ url: '${cluster.url}', storage: memoryStorage(), device: { name } });
+    const phone = await open('phone');
+    await phone.register({ account: 'bea' });
+    const kindred = await open('laptop');
+    await kindred.link({ onQr: async (qr) => (await phone.scan(qr)).approve() });
     ${deviceCode}
     await new Promise((resolve) => socket.addEventListener('message', resolve));
     await kindred.fetch('http://localhost:${port}/api/password', { method: 'POST' });`;
@@ -83,7 +86,9 @@ test('the code of SERVER.md checks requests, sockets and webhooks', async () => 
   const device = node(['device.mjs']);
   let output = '';
   while (!/^\d+\n/m.test(output)) output += `${await device.nextLine()}\n`;
-  expect(output).toMatch(/account: 'bea',\s+id: '\w{32}',\s+role: 'primary'\s}\nbea: hello\n4401\n$/);
+  expect(output).toMatch(
+    /account: 'bea',\s+id: '\w{32}',\s+role: 'companion',\s+generation: 0\s}\nbea: hello\n4401\n$/,
+  );
 
   await deliverSessionEnd('bea', `http://localhost:${port}/webhook`);
   expect(await server.nextLine()).toBe('session.ended bea');

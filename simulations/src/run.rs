@@ -207,6 +207,7 @@ fn check_run(world: &World, run_state: &RunState, spec: &WorkloadSpec) -> Summar
         single_attempts::RULE,
         succession::RULE,
         succession::REUSE_RULE,
+        succession::ACCESS_RULE,
     ]));
     for more in [report.checkers, world.checker_counts(), run_state.checker_counts()] {
         checkers.merge(&more);

@@ -686,6 +686,23 @@ tests:
               summary: A webhook endpoint has not accepted an event from over five minutes ago.
               runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredwebhookbehind
 
+  - name: KindredWebhookRefusing
+    interval: 1m
+    input_series:
+      - series: 'kindred_frontend_webhook_refused_events{namespace="failing", instance="a", webhook="app"}'
+        values: 1x10
+      - series: 'kindred_frontend_webhook_refused_events{namespace="healthy", instance="a", webhook="app"}'
+        values: 1x3 0x7
+    alert_rule_test:
+      - {alertname: KindredWebhookRefusing, eval_time: 3m, exp_alerts: []}
+      - alertname: KindredWebhookRefusing
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: failing, webhook: app}
+            exp_annotations:
+              summary: A webhook endpoint keeps refusing some events.
+              runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredwebhookrefusing
+
   - name: KindredWebhookGap
     interval: 1m
     input_series:

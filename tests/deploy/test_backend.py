@@ -38,6 +38,7 @@ def test_a_backend_calls_the_nodes_under_the_services_name(tmp_path: Path) -> No
     (tmp_path / "keys").write_text(f"app {key}\n")
     (tmp_path / "secret").write_text(f"whsec_{key}\n")
     webhook = {"url": "https://127.0.0.1:7499/events", "existingSecret": "hook", "caConfigMap": "roots"}
+    webhook |= {"types": ["recovery.*"]}
     config = {"events": {"retention": "1h"}, "accounts": {"reuse_deleted_ids": True}}
     values = {"backend": {"enabled": True}, "webhooks": {"my-app": webhook}, "tools": {"timeout": "100s"}}
     objects = render({**values, "config": config})

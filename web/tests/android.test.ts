@@ -9,6 +9,7 @@ import { join } from 'node:path';
 import { createInterface } from 'node:readline';
 import { fileURLToPath } from 'node:url';
 import { expect } from 'vitest';
+import { BACKENDS } from '../../sdk/test/support/backends';
 import { test } from './support/browser';
 import { cluster } from './support/cluster';
 import { WAIT_MS } from './support/eventually';
@@ -39,7 +40,7 @@ function startAdapter() {
 }
 
 test(
-  'the Android library links a browser from a screenshot, and unlinks it',
+  'the Android library links a browser from a screenshot, unlinks it, and calls each backend package',
   { timeout: TIMEOUT_MS },
   async ({ newProfile, onTestFinished }) => {
     const storage = await mkdtemp(join(tmpdir(), 'kindred-android-'));
@@ -62,5 +63,13 @@ test(
     await ui.heading(companion, 'You were signed out');
     expect(await ui.fact(companion, 'By').textContent()).toBe("Ann's Android");
     expect(await phone.call('list')).toEqual({ sessions: [primary] });
+
+    for (const { name, start } of BACKENDS) {
+      const { url, stop } = await start(cluster.backend);
+      onTestFinished(stop);
+      await phone.call('open', { url: cluster.url, storage: await mkdtemp(join(storage, name)), name });
+      await phone.call('signIn', { account: account + name });
+      expect(await phone.call('useApi', { url })).toEqual({ answers: [account + name, 'hello', '4401'] });
+    }
   },
 );

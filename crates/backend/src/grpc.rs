@@ -73,6 +73,20 @@ impl Accounts for Service {
         self.reply("SignOutAll", self.api.accounts.sign_out_all(&self.backend, request.into_inner()).await)
     }
 
+    async fn revoke_access(
+        &self,
+        request: Request<pb::RevokeAccessRequest>,
+    ) -> Result<Response<pb::RevokeAccessReply>, Status> {
+        self.reply("RevokeAccess", self.api.accounts.revoke_access(&self.backend, request.into_inner()).await)
+    }
+
+    async fn cancel_recovery(
+        &self,
+        request: Request<pb::CancelRecoveryRequest>,
+    ) -> Result<Response<pb::CancelRecoveryReply>, Status> {
+        self.reply("CancelRecovery", self.api.accounts.cancel_recovery(&self.backend, request.into_inner()).await)
+    }
+
     async fn lock(&self, request: Request<pb::LockRequest>) -> Result<Response<pb::LockReply>, Status> {
         self.reply("Lock", self.api.accounts.lock(&self.backend, request.into_inner()).await)
     }

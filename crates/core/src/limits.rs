@@ -146,6 +146,10 @@ pub const REMOVED_LOGS_KEPT: usize = 16;
 pub const WEBHOOKS_MAX: usize = 16;
 /// Most endpoints whose progress is stored. The one that has been inactive longest is forgotten first.
 pub const WEBHOOKS_KEPT: usize = 2 * WEBHOOKS_MAX;
+/// Most undelivered events that an endpoint's sender keeps track of. Later ones wait in the event log.
+pub const WEBHOOK_EVENTS_HELD_MAX: usize = 50_000;
+/// Most of those events in one read or listing.
+pub const HELD_EVENTS_PAGE_MAX: usize = 512;
 
 /// Longest time between the arrival of a request and its proposal (`not_after`).
 pub const PROPOSE_WITHIN_MS_MAX: u64 = 60_000;

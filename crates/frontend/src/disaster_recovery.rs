@@ -8,12 +8,13 @@
 use std::sync::Arc;
 
 use futures::future::try_join_all;
+use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::disaster_recovery::incarnation::of;
 use kindred_core::disaster_recovery::repair::{LostSession, Repair};
 use kindred_core::env::Env;
 use kindred_core::id::{AccountId, Digest, RegionIndex, SessionId, ShardId};
 use kindred_core::limits::{REMINDERS_MAX, REVOCATION_TTL_MS, SESSIONS_PER_QUERY_MAX};
-use kindred_core::model::{EndReason, Rejection, Stub};
+use kindred_core::model::{Account, EndReason, Rejection, Stub};
 use kindred_core::state_machine::command::{Command, Principal};
 use kindred_core::state_machine::outcome::{CommitResult, Outcome};
 use kindred_core::state_machine::query::{Answer, Query};
@@ -23,6 +24,7 @@ use kindred_wire::expected::one_of;
 use kindred_wire::pb::edge::v1 as pb;
 use kindred_wire::shards::Consistency;
 use kindred_wire::status::Failure;
+use kindred_wire::token::account_generation;
 use kindred_wire::token::signing::thumbprint;
 
 use crate::proofs::Proofs;
@@ -142,14 +144,25 @@ impl Repairs {
         Ok(self.router.submit(shard, trusted_submission(request, Principal::Cluster, Command::Repair(repair))).await?)
     }
 
+    /// Denies the tokens of an account that the cluster does not know, in case a disaster recovery has lost it.
+    pub(crate) async fn require_renewal(&self, account: &AccountId) -> Result<(), Failure> {
+        let shards = self.router.shards();
+        if of(shards.registry().version) > 0 && shards.cluster_version() >= ClusterVersion::ACCESS_REVOCATION {
+            // Verifiers follow every shard.
+            let shard = self.router.account_shard(shards.region(), account)?;
+            self.submit_repair(shard, Repair::RequireRenewal(account.clone())).await?;
+        }
+        Ok(())
+    }
+
     /// Restores a session, or its latest key, that a disaster recovery may have lost. Requires a token for the session
-    /// and a proof by the key in that token. `set_version` is the account's current one. Returns true if restored.
+    /// and a proof by the key in that token. Returns true if restored.
     pub(crate) async fn readmit(
         &self,
         home: RegionIndex,
         signed: &SignedRequest,
         token: &str,
-        set_version: u64,
+        current: &Account,
         method: &str,
         arguments: &Digest,
     ) -> Result<bool, Failure> {
@@ -158,7 +171,11 @@ impl Repairs {
         let Ok(claims) = self.signer.verify_token(token).await? else { return Ok(false) };
         // No disaster recovery happened since the token was issued. Stop here, so that retries with an old token or key
         // write no log entries.
-        if of(claims.set_version) >= of(set_version) {
+        if of(claims.set_version) >= of(current.set_version) {
+            return Ok(false);
+        }
+        // The lost writes may include a deletion, after which somebody else has had the id.
+        if account_generation(token).is_some_and(|generation| generation != current.generation()) {
             return Ok(false);
         }
         let matches_token =

@@ -84,7 +84,7 @@ use crate::admin::bootstrap::BootstrapService;
 use crate::admin::listing::AccountsService;
 use crate::admin::placement::PlacementService;
 use crate::events::EventsService;
-pub use crate::events::webhooks::{WebhookEndpoint, WebhookSender};
+pub use crate::events::webhooks::{DeliveryFailure, FailureKind, WebhookEndpoint, WebhookSender};
 use crate::handoff::HandoffService;
 pub use crate::health::history::HealthHistory;
 use crate::linking::LinkingService;

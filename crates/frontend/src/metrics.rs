@@ -28,6 +28,7 @@ pub const WATCHED_SHARDS: &str = "kindred_frontend_watched_shards";
 pub const BACKUP_TIMESTAMP: &str = "kindred_frontend_backup_timestamp_seconds";
 pub const WEBHOOK_DELIVERIES: &str = "kindred_frontend_webhook_deliveries_total";
 pub const WEBHOOK_LAG: &str = "kindred_frontend_webhook_lag_seconds";
+pub const WEBHOOK_REFUSED: &str = "kindred_frontend_webhook_refused_events";
 
 /// Every metric of this crate: name, type, labels, help.
 pub const ALL: &[(&str, &str, &str, &str)] = &[
@@ -116,7 +117,13 @@ pub const ALL: &[(&str, &str, &str, &str)] = &[
         WEBHOOK_LAG,
         "gauge",
         "webhook: as configured",
-        "Age of the oldest undelivered event; 0 unless this node leads the metadata shard",
+        "Age of the oldest undelivered event that is not set aside; 0 unless this node leads the metadata shard",
+    ),
+    (
+        WEBHOOK_REFUSED,
+        "gauge",
+        "webhook: as configured",
+        "Events that are set aside; 0 unless this node leads the metadata shard",
     ),
 ];
 

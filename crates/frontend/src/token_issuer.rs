@@ -12,7 +12,7 @@ use kindred_core::mutant;
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::status::Failure;
 use kindred_wire::token::signing::thumbprint;
-use kindred_wire::token::{Audience, Claims, unsigned_with_role};
+use kindred_wire::token::{Audience, Claims, unsigned_with_account};
 
 use crate::request::listing::listing;
 use crate::routing::ShardRouter;
@@ -95,7 +95,7 @@ impl TokenIssuer {
             holder: thumbprint(&session.device_key),
             status: status.filter(|_| audience == Audience::Edge),
         };
-        let unsigned = unsigned_with_role(&claims, Some(session.role), &ring.set.issuer, &key);
+        let unsigned = unsigned_with_account(&claims, Some(session.role), Some(account), &ring.set.issuer, &key);
         let jwt = self.signer.sign(&ring, home, shard, unsigned).await?;
         Ok(pb::Token { jwt, renew_after_ms: renew_ms, expires_after_ms: audience.ttl_ms() })
     }

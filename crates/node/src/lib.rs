@@ -54,7 +54,7 @@ use crate::failpoints::FailpointRegistry;
 use crate::listeners::grpc::GrpcServer;
 use crate::readiness::Readiness;
 
-pub use kindred_frontend::{HealthHistory, WebhookEndpoint};
+pub use kindred_frontend::{DeliveryFailure, FailureKind, HealthHistory, WebhookEndpoint};
 pub use kindred_replica::PeerCache;
 pub use limits::Limits;
 

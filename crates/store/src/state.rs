@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kindred_core::account::event_log::EventBatch;
+use kindred_core::account::event_log::{EventBatch, HeldEvent};
 use kindred_core::account::suspension::Suspension;
 use kindred_core::id::{AccountId, Digest, PublicKey, SessionId, ShardId, TicketId};
 use kindred_core::model::{Account, Deletion, RevocationBatch, Stub, TicketOutcome, Tombstone};
@@ -170,6 +170,14 @@ impl View for StateView<'_> {
         let range = keys::events_range(self.shard, self.generation, after);
         self.select(range, limit, "unexpected record among the events", |pair| match pair {
             (_, Record::Events(batch)) => Some(batch),
+            _ => None,
+        })
+    }
+
+    fn held_events(&self, endpoint: Digest, after: u64, limit: usize) -> Result<Vec<HeldEvent>, ReadError> {
+        let range = keys::held_events_range(self.shard, self.generation, endpoint, after);
+        self.select(range, limit, "unexpected record among the held events", |pair| match pair {
+            (Key::HeldEvent(_, number), Record::HeldEvent(event)) => Some((number, event)),
             _ => None,
         })
     }

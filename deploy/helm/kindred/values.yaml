@@ -234,7 +234,8 @@ backend:
 
 # Webhook endpoints by name, as in `app: {url: "https://app.example.com/events", existingSecret: app-webhook}`. The
 # Secret's entry `secret` has the `whsec_` lines. The optional caConfigMap has a private CA as ca.crt. The URL is stored
-# in a ConfigMap. With several regions, give every release the same endpoints.
+# in a ConfigMap. The optional list `types`, such as ["recovery.*"], selects the events. With several regions, give
+# every release the same endpoints.
 webhooks: {}
 
 sidecarExample:

@@ -25,6 +25,6 @@ export function addKindred(app: Express, server: Server, inbox: Inbox) {
   });
   app.post('/webhooks/kindred', onEvent);
 
-  const onPasswordChange = (account: string) => kindred.signOutAll({ account, reason: 'password_changed' });
+  const onPasswordChange = (account: string) => kindred.revokeAccess({ account, reason: 'password_changed' });
   return { onPasswordChange, ready: () => kindred.ready(), close: () => kindred.close() };
 }

@@ -97,7 +97,7 @@ function Password({ kindred, act }: Props) {
         <label>
           New password <input name="next" type="password" autocomplete="new-password" minLength={8} required />
         </label>
-        <button>Change and sign out all</button>
+        <button>Change and sign out browsers</button>
       </Form>
     </Card>
   );

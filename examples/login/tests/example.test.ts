@@ -70,18 +70,20 @@ test('an account lives through a logout, a new phone, a password change and its 
   expect(await whoAmI(laptop)).toEqual(companion);
   expect(await laptop.evaluate(() => closeCodes)).toEqual([]);
 
-  // A password change signs everything out: the pages, their WebSockets and a token that has not expired.
+  // A password change signs the browser out: its page, its WebSocket and a token that has not expired.
   await changePassword(laptop, 'not my password');
   await laptop.getByText('The current password is wrong.').waitFor();
   await capture(laptop, 'computer');
   const [before, after] = [await unsentRequest(laptop), await unsentRequest(laptop)];
   expect((await fetch(before)).status).toBe(200);
   await changePassword(laptop, FIRST_PASSWORD);
-  for (const page of [phone, laptop]) await expect.poll(() => page.evaluate(() => closeCodes[0])).toBe(4401);
+  await expect.poll(() => laptop.evaluate(() => closeCodes[0])).toBe(4401);
   const refusal = await fetch(after);
   expect([refusal.status, refusal.headers.get('X-Kindred-Verdict')]).toEqual([401, 'SIGNED_OUT']);
   await button(laptop, 'Show the QR code').waitFor();
   await capture(laptop, 'signed-out');
+  expect(await whoAmI(phone)).toMatchObject({ role: 'primary' });
+  await press(phone, 'Log out');
   await logIn(phone);
   await phone.getByText('The user name or the password is wrong.').waitFor();
   await capture(phone, 'provider');
@@ -180,5 +182,5 @@ async function unsentRequest(page: Page): Promise<Request> {
 async function changePassword(page: Page, current: string): Promise<void> {
   await page.getByLabel('Current password').fill(current);
   await page.getByLabel('New password').fill(NEW_PASSWORD);
-  await press(page, 'Change and sign out all');
+  await press(page, 'Change and sign out browsers');
 }

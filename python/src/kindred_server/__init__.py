@@ -8,7 +8,7 @@
 from . import events
 from .asgi.middleware import KindredMiddleware, session_of
 from .asgi.webhook import WebhookApp
-from .backend.client import Backend, SessionInfo, SessionList
+from .backend.client import Backend, RecoveryInfo, SessionInfo, SessionList
 from .backend.event_stream import EventStream
 from .checks.verdict import Role, Session
 from .errors import BackendError, ConfigurationError, KindredError, WebhookError
@@ -25,6 +25,7 @@ __all__ = [
     "Kindred",
     "KindredError",
     "KindredMiddleware",
+    "RecoveryInfo",
     "Role",
     "Session",
     "SessionInfo",

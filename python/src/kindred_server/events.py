@@ -56,6 +56,11 @@ class AccountEvent(Event):
     sequence: int
     """Orders the events of one account."""
 
+    @property
+    def generation(self) -> int | None:
+        """Like `Session.generation`. Events from before cluster version 4 have none."""
+        return optional(self.data, "generation", int)
+
 
 @dataclass(frozen=True)
 class MembershipEvent(AccountEvent):
@@ -69,6 +74,16 @@ class AccountRegistered(MembershipEvent):
 
 @dataclass(frozen=True)
 class AccountDeleted(MembershipEvent):
+    actor: Actor
+
+
+@dataclass(frozen=True)
+class AccountLocked(AccountEvent):
+    actor: Actor
+
+
+@dataclass(frozen=True)
+class AccountUnlocked(AccountEvent):
     actor: Actor
 
 
@@ -139,6 +154,10 @@ def parse_event(source: Object) -> Event:
             return AccountRegistered(*event, *membership(), _session(data))
         case "account.deleted":
             return AccountDeleted(*event, *membership(), _actor(data))
+        case "account.locked":
+            return AccountLocked(*event, *account(), _actor(data))
+        case "account.unlocked":
+            return AccountUnlocked(*event, *account(), _actor(data))
         case "session.linked":
             return SessionLinked(*event, *membership(), _session(data), optional(data, "approver", str))
         case "session.ended":

@@ -25,6 +25,7 @@ class Kindred:
         public_url: The URLs at which devices reach the app, such as https://chat.example/api. By default, a proof must
             name the request's own scheme and Host.
         require_dpop: False also accepts bearer tokens over HTTP, so that a copied token works.
+        enforce_locks: True refuses the tokens, and closes the WebSockets, of a locked account.
         nonce_key: A secret of at least 32 bytes. Processes that share it accept each other's DPoP nonces. By default
             the cluster supplies it.
         is_first_use: A replay cache for all processes. Without it, each accepts a captured request once. This async
@@ -37,6 +38,7 @@ class Kindred:
         *,
         public_url: str | Iterable[str] = (),
         require_dpop: bool = True,
+        enforce_locks: bool = False,
         nonce_key: str | bytes | None = None,
         is_first_use: IsFirstUse | None = None,
     ) -> None:
@@ -51,7 +53,7 @@ class Kindred:
             require_dpop=require_dpop,
             use_shared=SharedReplayCache(is_first_use).use if is_first_use else None,
         )
-        self._state = State(Clock())
+        self._state = State(Clock(), enforce_locks)
         self._checker = Checker(self._state, settings)
         self._follower = Follower(self.backend.nodes, self._state)
 
@@ -67,11 +69,11 @@ class Kindred:
 
     @contextmanager
     def watch_session(self, session: Session) -> Iterator[asyncio.Event]:
-        """For a streamed response. The event is set when the session ends, is suspended or cannot be checked."""
+        """For a streamed response. The event is set when the session ends, or is no longer accepted."""
         refused = asyncio.Event()
-        if self._state.refusal(session.id):
+        if self._state.recheck(session):
             refused.set()
-        task = asyncio.create_task(self._state.until_refused(session.id))
+        task = asyncio.create_task(self._state.until_refused(session))
         task.add_done_callback(lambda _: None if task.cancelled() else refused.set())
         try:
             yield refused

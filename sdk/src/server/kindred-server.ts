@@ -3,7 +3,7 @@ import { Scope } from '../concurrency/abort.js';
 import { invalid, KindredError } from '../errors.js';
 import { CALL_TIMEOUT_MS } from '../limits.js';
 import type { CallOptions } from '../types.js';
-import type { AccountChange, AccountSessions, EndedSessions } from './backend/accounts.js';
+import type { AccountChange, AccountSessions, CancelRecoveryRequest, EndedSessions } from './backend/accounts.js';
 import { type SignOutAllRequest, type SignOutRequest, toAccountSessions, toEndedSessions } from './backend/accounts.js';
 import type { KindredEvent } from './backend/event-types.js';
 import { type EventStream, eventStream, type EventStreamOptions } from './backend/events.js';
@@ -36,7 +36,7 @@ export function createKindredServer(options: ServerOptions = {}): KindredServer 
 /** Checks tokens locally and calls the backend API. It follows the revocations from the first use that needs them. */
 export class KindredServer {
   readonly #lifetime = new Scope([]);
-  readonly #state = new SessionState(SYSTEM_CLOCK);
+  readonly #state: SessionState;
   readonly #watches: Watches;
   readonly #admitted = new WeakSet<IncomingMessage>();
   readonly #transport: Transport;
@@ -50,14 +50,15 @@ export class KindredServer {
 
   constructor(options: ServerOptions) {
     const settings = readOptions(options);
+    this.#state = new SessionState(SYSTEM_CLOCK, options.enforceLocks);
     this.#webhookSecret = options.webhookSecret;
     this.#onError = options.onError ?? ((error) => console.error(`kindred: ${error.message}`));
     this.#transport = new Transport(settings);
     const useShared = options.isFirstUse && sharedReplayCache(options.isFirstUse, this.#onError);
     this.#checker = new Checker(this.#state, { ...settings, useShared });
     this.#watches = new Watches(this.#state);
-    this.#sockets = new Sockets(this.#checker, this.#watches);
-    const onSessions = (ids: string[]) => this.#watches.review(ids);
+    this.#sockets = new Sockets(this.#checker, this.#watches, this.#onError);
+    const onSessions = (ids?: string[]) => this.#watches.review(ids);
     this.#follower = new Follower(this.#transport, this.#state, { onSessions, onError: this.#onError });
   }
 
@@ -90,7 +91,7 @@ export class KindredServer {
   /** For a streamed response, which should end with its session. */
   watchSession(session: Session): SessionWatch {
     if (typeof session?.id !== 'string') throw invalid('session', 'that of a checked request, such as request.kindred');
-    return this.#watches.watch(session.id);
+    return this.#watches.watch(session);
   }
 
   /** An Express route that verifies a delivery, awaits the handler and answers. It must precede body parsers. */
@@ -117,7 +118,20 @@ export class KindredServer {
     return toEndedSessions(await this.#call('sign-out-all', { keep_primary: keepPrimary, ...request }, options));
   }
 
-  /** Stops links and renewals. Tokens work until they expire and WebSockets stay open, so also sign out. */
+  /**
+   * Call this after a password change. It voids earlier logins, cancels a pending recovery and ends all companions. It
+   * keeps the primary, needs no account and works during an incident.
+   */
+  async revokeAccess(request: AccountChange, options?: CallOptions): Promise<EndedSessions> {
+    return toEndedSessions(await this.#call('revoke-access', request, options));
+  }
+
+  /** Objects on the owner's behalf. Returns false if the recovery had completed, expired or been replaced. */
+  async cancelRecovery(request: CancelRecoveryRequest, options?: CallOptions): Promise<boolean> {
+    return (await this.#call('cancel-recovery', request, options)).cancelled === true;
+  }
+
+  /** Stops links and renewals. Without `enforceLocks`, tokens work until they expire and WebSockets stay open. */
   async lock(request: AccountChange, options?: CallOptions): Promise<void> {
     await this.#call('lock', request, options);
   }

@@ -21,6 +21,9 @@ export const PROOFS_MAX = 1_000_000;
 export const RETRY_AFTER_S = 1;
 /** The longest URL that a refusal quotes. */
 export const QUOTED_URL_CHARS_MAX = 200;
+export const QUOTED_METHOD_CHARS_MAX = 16;
+/** Anyone can cause the refusal of a WebSocket, so at most one is reported in this time. */
+export const SOCKET_REPORT_INTERVAL_MS = 60_000;
 /** The deadline of the app's `isFirstUse`. */
 export const FIRST_USE_TIMEOUT_MS = 2_000;
 

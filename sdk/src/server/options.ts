@@ -22,6 +22,8 @@ export interface ServerOptions {
   publicUrl?: string | readonly string[];
   /** Whether to refuse bearer tokens, which anyone who copies them can use. The default is true. */
   requireDpop?: boolean;
+  /** Whether to refuse the tokens, and close the WebSockets, of a locked account. The default is false. */
+  enforceLocks?: boolean;
   /** A secret of at least 32 bytes, under which processes share DPoP nonces. By default, the cluster supplies it. */
   nonceKey?: string | Uint8Array;
   /** A replay cache for all processes. Without it, each process accepts a captured request once. */
@@ -30,7 +32,8 @@ export interface ServerOptions {
   onError?: (error: KindredError) => void;
 }
 
-const OPTIONS = 'backendUrl backendKey ca webhookSecret publicUrl requireDpop nonceKey isFirstUse onError'.split(' ');
+const OPTIONS =
+  'backendUrl backendKey ca webhookSecret publicUrl requireDpop enforceLocks nonceKey isFirstUse onError'.split(' ');
 
 /** Throws INVALID_REQUEST for a bad option. No message repeats a value, because it may be a misplaced key. */
 export function readOptions(options: ServerOptions): BackendSettings & CheckSettings {
@@ -43,10 +46,11 @@ export function readOptions(options: ServerOptions): BackendSettings & CheckSett
     const expected = "a key from the nodes' backend.keys file, without its name: 32 to 256 printable ASCII characters";
     throw invalid('backendKey or KINDRED_BACKEND_KEY', expected);
   }
-  const { ca, requireDpop = true } = options;
+  const { ca, requireDpop = true, enforceLocks = false } = options;
   if (ca !== undefined && !String(ca).includes('-----BEGIN '))
     throw invalid('ca', 'the text of a PEM file, not a path');
   if (typeof requireDpop !== 'boolean') throw invalid('requireDpop', 'true or false');
+  if (typeof enforceLocks !== 'boolean') throw invalid('enforceLocks', 'true or false');
   if (!['function', 'undefined'].includes(typeof options.isFirstUse)) throw invalid('isFirstUse', 'a function');
   return {
     urls: [...new Set(urls)],

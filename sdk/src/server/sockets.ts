@@ -1,9 +1,11 @@
 // The server's half of the WebSocket check. A browser cannot set headers, so the first messages carry the proof.
 import { randomBytes } from 'node:crypto';
+import { notify } from '../concurrency/observable.js';
+import { KindredError } from '../errors.js';
 import type { Checker } from './checks/checker.js';
 import { isRefusal, noToken, type Outcome, type Refusal, type Session } from './checks/verdict.js';
 import { type JsonObject, parseObject } from './json.js';
-import { SOCKET_PROOF_BYTES_MAX, SOCKET_PROOF_TIMEOUT_MS } from './limits.js';
+import { SOCKET_PROOF_BYTES_MAX, SOCKET_PROOF_TIMEOUT_MS, SOCKET_REPORT_INTERVAL_MS } from './limits.js';
 import type { Watches } from './watches.js';
 
 const OPEN = 1;
@@ -29,8 +31,11 @@ export interface ServerSocket {
 export class Sockets {
   readonly #checker: Checker;
   readonly #watches: Watches;
+  readonly #onError?: (error: KindredError) => void;
+  #reportedMs = -Infinity;
 
-  constructor(checker: Checker, watches: Watches) {
+  constructor(checker: Checker, watches: Watches, onError?: (error: KindredError) => void) {
+    this.#onError = onError;
     this.#checker = checker;
     this.#watches = watches;
   }
@@ -45,15 +50,23 @@ export class Sockets {
     await caughtUp();
     const isProof = kindred === 'proof' && typeof token === 'string' && typeof dpop === 'string';
     const outcome: Outcome = isProof ? await this.#checker.checkSocket(url, nonce, token, dpop) : noToken('DPoP');
+    if (outcome.verdict === 'PROOF_INVALID') this.#report(outcome);
     if (isRefusal(outcome)) return void refuse(socket, outcome);
     const { session } = outcome;
     if (socket.readyState !== OPEN) return undefined;
-    const stop = this.#watches.add(session.id, (refusal) => refuse(socket, refusal));
+    const stop = this.#watches.add(session, (refusal) => refuse(socket, refusal));
     socket.on('close', stop);
     // A revocation that was applied since the verdict has just closed it.
     if (socket.readyState !== OPEN) return undefined;
     socket.send(JSON.stringify({ kindred: 'ready' }));
     return session;
+  }
+
+  /** A close frame has no room for the advice. */
+  #report({ advice }: Refusal): void {
+    if (!this.#onError || performance.now() - this.#reportedMs < SOCKET_REPORT_INTERVAL_MS) return;
+    this.#reportedMs = performance.now();
+    notify(this.#onError, new KindredError('PROOF_INVALID', `refused a WebSocket: ${advice}`));
   }
 }
 

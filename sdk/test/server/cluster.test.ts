@@ -2,7 +2,7 @@
 import { randomUUID } from 'node:crypto';
 import { once } from 'node:events';
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
-import { createServer } from 'node:http';
+import { createServer, request as httpRequest } from 'node:http';
 import { connect as connectTcp } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -123,9 +123,9 @@ describe('token checks', () => {
   test("the SDK's fetch passes both middlewares", async () => {
     const [{ routes }, { account, phone, phoneId, laptop, id }] = await Promise.all([startApp(), pair()]);
     for (const route of routes) {
-      expect(await (await phone.fetch(route)).json()).toEqual({ account, id: phoneId, role: 'primary' });
+      expect(await (await phone.fetch(route)).json()).toEqual({ account, id: phoneId, role: 'primary', generation: 0 });
       const response = await laptop.fetch(route, { method: 'POST', body: 'text' });
-      expect(await response.json()).toEqual({ account, id, role: 'companion' });
+      expect(await response.json()).toEqual({ account, id, role: 'companion', generation: 0 });
       expect(response.headers.get('dpop-nonce')).toMatch(/^[\w-]{43}$/);
     }
   });
@@ -213,7 +213,11 @@ describe('token checks', () => {
       await replayed();
       const responses = [await ended(), await replayed()];
       const sent = [{}, { Authorization: `Bearer ${token}` }, { Authorization: `DPoP ${token}`, DPoP: 'x' }];
-      for (const headers of [...sent, await phone.authorize('GET', url, { nonce: 'x' })]) {
+      for (const headers of [
+        ...sent,
+        await phone.authorize('PUT', url),
+        await phone.authorize('GET', url, { nonce: 'x' }),
+      ]) {
         responses.push(await fetch(url, { headers: headers as never }));
       }
       return Promise.all(responses.map(summary));
@@ -242,6 +246,7 @@ describe('token checks', () => {
     );
     const refusal = { reason: 'PROOF_INVALID', metadata: { close_reason: 'PROOF_INVALID DPOP_URL' } };
     await expect(connect(phone, proxied.url)).rejects.toMatchObject(refusal);
+    expect(proxied.errors.join()).toContain(`the DPoP proof is for ${proxied.url}/live, but`);
     expect(phone.state.status).toBe('linked');
   });
 
@@ -303,13 +308,15 @@ test('each backend call takes effect, and its events arrive by webhook and in th
   expect(streamed.map(({ type }) => type)).toEqual([
     'account.registered',
     linked,
+    'account.locked',
+    'account.unlocked',
     ended,
     linked,
     ended,
     ended,
     'account.deleted',
   ]);
-  expect(streamed[2].data).toMatchObject({ session: { id }, actor: { type: 'backend', reason: 'password_changed' } });
+  expect(streamed[4].data).toMatchObject({ session: { id }, actor: { type: 'backend', reason: 'password_changed' } });
 
   const ours = () => deliveries.filter(({ event }) => isOurs(event));
   await expect.poll(() => [...new Map(ours().map(({ event }) => [event.id, event])).values()]).toEqual(streamed);
@@ -325,6 +332,59 @@ test('each backend call takes effect, and its events arrive by webhook and in th
   }
   const unreadable = kindred.events({ cursor: '!' })[Symbol.asyncIterator]();
   await expect(unreadable.next()).rejects.toMatchObject({ reason: 'INVALID_REQUEST' });
+});
+
+test('a lock is enforced on request, and a revocation ends companions and the recovery', async () => {
+  const [lenient, { kindred, routes, url }] = await Promise.all([startApp(), startApp({ enforceLocks: true })]);
+  const { account, phone, id } = await pair();
+  const change = { account, reason: 'password_changed' };
+  const [refused, accepted] = await Promise.all([routes[0], lenient.routes[0]].map((it) => presign(phone, it)));
+  const { closed } = await connect(phone, url);
+  await kindred.lock(change);
+  expect([await closed, (await refused()).status, (await accepted()).status]).toEqual([
+    '4400 STALE TOKEN_EPOCH',
+    401,
+    200,
+  ]);
+  await kindred.unlock(change);
+  expect((await connect(phone, url)).socket.readyState).toBe(WebSocket.OPEN);
+  expect((await phone.fetch(routes[0])).status).toBe(200);
+
+  const pending = async () => (await kindred.listSessions(account)).recovery;
+  const startRecovery = async () => {
+    (await open('thief')).signIn({ account }).catch(() => {});
+    await expect.poll(pending).toMatchObject({ name: 'thief' });
+    return (await pending())!.id;
+  };
+  expect(await kindred.cancelRecovery({ ...change, recovery: await startRecovery() })).toBe(true);
+  await startRecovery();
+  expect([await kindred.revokeAccess(change), await pending()]).toEqual([{ sessions: [id] }, undefined]);
+  expect(await kindred.revokeAccess({ ...change, account: 'stranger' })).toEqual({ sessions: [] });
+});
+
+test('three workers behind a balancer refuse no request while they are replaced by some with a new key', async () => {
+  const { phone } = await pair();
+  const workers = await Promise.all([startApp(), startApp(), startApp()]);
+  const statuses: number[] = [];
+  const balancer = createServer(({ url, headers }, response) => {
+    httpRequest(workers[statuses.length % 3].url + url, { headers }, (answer) => {
+      statuses.push(answer.statusCode!);
+      answer.pipe(response.writeHead(answer.statusCode!, answer.headers));
+    }).end();
+  });
+  const route = `${await serve(balancer)}/express`;
+  const backendKey = 'n'.repeat(32);
+  writeFileSync(join(cluster.tls, '../backend-keys'), `dev ${cluster.backend.key}\ndev ${backendKey}\n`);
+  const headers = { authorization: `Bearer ${backendKey}` };
+  for (const node of cluster.backend.urls) {
+    await expect.poll(async () => (await fetch(`${node}/v1/lock`, { method: 'POST', headers })).status).toBe(400);
+  }
+  for (let count = 1; count <= 16; count++) {
+    await (await phone.fetch(route)).text();
+    if (count % 4 === 0) workers[count % 3] = await startApp({ backendKey });
+  }
+  // The device's first request asks for a nonce.
+  expect(statuses).toEqual([401, ...Array(16).fill(200)]);
 });
 
 test('a private CA is trusted only if it is configured', async () => {

@@ -68,7 +68,7 @@ pub async fn main(
         run_state.advance_to(Phase::Checked);
         drills::play_last(&clients, &spec).await;
         if run_state.phase() == Phase::Disaster {
-            events::await_delivery(&run_state, &spec).await;
+            events::await_delivery(&clients, &spec).await;
         }
     });
     tokio::select! {
@@ -138,5 +138,5 @@ async fn run_phases(run_state: &RunState, clients: &Arc<Clients>, spec: &Rc<Work
     if spec.waits_for_tickets {
         final_checks::check_ticket_expiry(clients).await;
     }
-    events::await_delivery(run_state, spec).await;
+    events::await_delivery(clients, spec).await;
 }

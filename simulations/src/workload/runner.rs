@@ -160,9 +160,9 @@ impl Runner<'_> {
     fn rollout(&self) -> Rollout {
         match self.world.held_at_version() {
             Some(ClusterVersion::INITIAL) => Rollout::Mixed,
-            Some(_) => Rollout::BeforeEvents,
+            Some(version) if version < ClusterVersion::EVENTS => Rollout::BeforeEvents,
             None if self.world.is_at_latest_version() => Rollout::Finalized,
-            None => Rollout::Pending,
+            Some(_) | None => Rollout::Pending,
         }
     }
 

@@ -83,10 +83,10 @@ fn lost_writes_are_repaired_after_a_disaster_recovery() {
 #[test]
 fn lifecycle_steps_and_their_events_survive_faults() {
     let summary = assert_passes("lifecycle", 1, &[]);
-    for command in ["SignOutPrimary", "AccountRecovery::Complete", "SaveWebhook"] {
+    for command in ["SignOutPrimary", "AccountRecovery::Complete", "SaveWebhook", "HoldEvents", "RevokeAccess"] {
         assert!(summary["commands"][command].as_u64() > Some(0), "{command}: {summary:#}");
     }
-    for rule in ["event_missing", "event_order", "succession", "deleted_account_applies"] {
+    for rule in ["event_missing", "event_order", "succession", "deleted_account_applies", "revoked_access_returns"] {
         assert!(summary["checkers"][rule]["judged"].as_u64() > Some(0), "{rule}: {summary:#}");
     }
 }

@@ -25,6 +25,8 @@ const REQUIRED: &str = "
     SignOutPrimary:AccountLocked AccountRecovery::Approve:AccountRecovery AccountRecovery::Approve:NoRecovery
     AccountRecovery::Approve:CallerNotAllowed Register:RegisteredAgain MarkDeleted:AccountExists
     SaveWebhook:Done SaveWebhook:SetVersionConflict
+    RevokeUnclaimed:Done RevokeUnclaimed:Claimed RevokeAccess:Done RevokeAccess:EndedOthers
+    RevokeAccess:SetVersionConflict Register:InvalidRequest event:AccountLocked event:AccountUnlocked
     event:AccountRegistered event:AccountDeleted event:SessionLinked event:SessionEnded event:PrimaryReplaced
     event:RecoveryStarted event:RecoveryCancelled event:LinkRequested event:HandoffStalled";
 

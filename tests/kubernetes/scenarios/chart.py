@@ -1,7 +1,7 @@
 """Installing, upgrading and removing the chart."""
 
 from harness.context import Context
-from harness.shell import require
+from harness.shell import require, wait_for
 
 
 def quick_start(context: Context) -> None:
@@ -68,7 +68,7 @@ def second_rendering(context: Context) -> None:
 
 
 def regions(context: Context) -> None:
-    """Three releases form one cluster, and one region restarts"""
+    """Three releases form one cluster, and one region restarts once no pod of another is down"""
     kindred = context.new_deployment("kindred-regions")
     # The machines have room for one pod of the default size, and the regions do not keep apart.
     (kindred.work / "values.yaml").write_text("nodes: {resources: {requests: {cpu: 100m}}}\n")
@@ -82,5 +82,10 @@ def regions(context: Context) -> None:
         done"""
     )
     with context.load(kindred):
-        kindred.sh("kube rollout restart statefulset kindred-us && kube rollout status statefulset kindred-us")
+        kindred.stop_pods("kindred-ap-0")
+        wait_for("a pod to be down", lambda: kindred.get("statefulset kindred-ap")["status"]["readyReplicas"] == 1)
+        kindred.sh("kube rollout restart statefulset kindred-us && sleep 20")
+        require(kindred.get("statefulset kindred-us")["status"]["readyReplicas"] == 2, "the update stopped a pod")
+        kindred.allow_scheduling()
+        kindred.sh("kube rollout status statefulset kindred-us")
         kindred.sh("kube exec deploy/kindred-us-client -- kindred ctl status --wait --timeout 2m")

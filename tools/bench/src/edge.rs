@@ -207,7 +207,7 @@ impl Revocations for FakeNode {
             let numbers = part * SNAPSHOT_PART_SIZE..revoked.min((part + 1) * SNAPSHOT_PART_SIZE);
             let last = numbers.end == revoked;
             let revocations = numbers.map(revocation).collect();
-            reply(last, Event::Snapshot(pb::SnapshotPart { revocations, last, suspensions: Vec::new() }))
+            reply(last, Event::Snapshot(pb::SnapshotPart { revocations, last, ..Default::default() }))
         });
         let alive = stream::unfold((), async |()| {
             sleep(Duration::from_secs(1)).await;

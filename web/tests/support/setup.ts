@@ -15,6 +15,7 @@ export interface DevCluster {
   url: string;
   console_url: string;
   tls: string;
+  backend: { urls: string[]; key: string };
   nodes: { name: string; region: string; gateway: string; dir: string; pid: number }[];
 }
 

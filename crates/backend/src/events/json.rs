@@ -3,6 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use kindred_core::id::hex;
+use kindred_wire::convert::events::type_name;
 use kindred_wire::pb::events::v1::event::Kind;
 use kindred_wire::pb::events::v1::{Event, EventActor, EventSession, GapReason, event_actor};
 use kindred_wire::pb::handoff::v1::Party;
@@ -16,7 +17,8 @@ const WALL_MS_MAX: u64 = 253_402_300_799_999;
 
 /// Returns `None` for a kind that this release does not know.
 pub(crate) fn event(event: &Event) -> Option<Value> {
-    let (name, mut data) = kind(event.kind.as_ref()?);
+    let kind = event.kind.as_ref()?;
+    let mut data = fields(kind);
     if !event.account.is_empty() {
         data["account"] = String::from_utf8_lossy(&event.account).into();
         data["sequence"] = event.sequence.into();
@@ -24,48 +26,48 @@ pub(crate) fn event(event: &Event) -> Option<Value> {
     if std::str::from_utf8(&event.account).is_err() {
         data["account_hex"] = hex(&event.account).into();
     }
+    if let Some(generation) = event.generation {
+        data["generation"] = generation.into();
+    }
     if event.set_version > 0 {
         data["set_version"] = event.set_version.into();
     }
     let time = UNIX_EPOCH + Duration::from_millis(event.wall_ms.min(WALL_MS_MAX));
     let timestamp = humantime::format_rfc3339_millis(time).to_string();
-    Some(json!({ "id": event.id, "type": name, "timestamp": timestamp, "data": data }))
+    Some(json!({ "id": event.id, "type": type_name(kind), "timestamp": timestamp, "data": data }))
 }
 
-fn kind(kind: &Kind) -> (&'static str, Value) {
+fn fields(kind: &Kind) -> Value {
     match kind {
-        Kind::AccountRegistered(primary) => ("account.registered", json!({ "session": session(primary) })),
-        Kind::AccountDeleted(by) => ("account.deleted", json!({ "actor": actor(by) })),
+        Kind::AccountRegistered(primary) => json!({ "session": session(primary) }),
+        Kind::AccountDeleted(by) | Kind::AccountLocked(by) | Kind::AccountUnlocked(by) => json!({ "actor": actor(by) }),
         Kind::SessionLinked(it) => {
             let approver = (!it.approver.is_empty()).then(|| hex(&it.approver));
-            ("session.linked", json!({ "session": it.session.as_ref().map(session), "approver": approver }))
+            json!({ "session": it.session.as_ref().map(session), "approver": approver })
         }
         Kind::SessionEnded(it) => {
             let session = it.session.as_ref().map(session);
             let actor = it.actor.as_ref().map(actor);
-            ("session.ended", json!({ "session": session, "reason": it.reason().as_str_name(), "actor": actor }))
+            json!({ "session": session, "reason": it.reason().as_str_name(), "actor": actor })
         }
-        Kind::PrimaryReplaced(primary) => ("primary.replaced", json!({ "session": session(primary) })),
-        Kind::RecoveryStarted(it) => (
-            "recovery.started",
-            json!({
-                "recovery": hex(&it.recovery), "device": device(it.device.as_ref()),
-                "end_companions": it.end_companions, "wait_ms": it.wait_ms,
-            }),
-        ),
+        Kind::PrimaryReplaced(primary) => json!({ "session": session(primary) }),
+        Kind::RecoveryStarted(it) => json!({
+            "recovery": hex(&it.recovery), "device": device(it.device.as_ref()),
+            "end_companions": it.end_companions, "wait_ms": it.wait_ms,
+        }),
         Kind::RecoveryCancelled(it) => {
-            ("recovery.cancelled", json!({ "recovery": hex(&it.recovery), "actor": it.actor.as_ref().map(actor) }))
+            json!({ "recovery": hex(&it.recovery), "actor": it.actor.as_ref().map(actor) })
         }
         Kind::LinkRequested(it) => {
-            ("link.requested", json!({ "device": device(it.device.as_ref()), "location": it.location }))
+            json!({ "device": device(it.device.as_ref()), "location": it.location })
         }
         Kind::HandoffStalled(it) => {
             let side = if it.owner() == Party::Source { "source" } else { "companion" };
-            ("handoff.stalled", json!({ "session_id": hex(&it.companion), "side": side }))
+            json!({ "session_id": hex(&it.companion), "side": side })
         }
         Kind::Gap(it) => {
             let reason = if it.reason() == GapReason::RolledBack { "rolled_back" } else { "expired" };
-            ("events.gap", json!({ "reason": reason }))
+            json!({ "reason": reason })
         }
     }
 }

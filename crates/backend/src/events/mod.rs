@@ -1,6 +1,7 @@
 //! Events for backends: the stream, their JSON form, and webhooks.
 
 pub(crate) mod json;
+mod response;
 pub(crate) mod webhook;
 
 use std::sync::Arc;

@@ -4,29 +4,33 @@
 
 use std::ops::RangeInclusive;
 use std::str::FromStr;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::header::CONTENT_TYPE;
 use kindred_core::env::Env;
-use kindred_frontend::WebhookEndpoint;
+use kindred_frontend::{DeliveryFailure, FailureKind, WebhookEndpoint};
+use kindred_wire::convert::events::TYPE_NAMES;
 use kindred_wire::pb::events::v1::Event;
 use kindred_wire::shards::BoxFuture;
+use parking_lot::Mutex;
 use reqwest::{Certificate, Client, Response, Url};
 use ring::hmac;
 
-use super::json;
+use super::{json, response};
 use crate::limits::WEBHOOK_SECRETS_MAX;
 use crate::secret_file::{SecretFile, entries, is_comment};
 
 const SECRET_PREFIX: &str = "whsec_";
 const SECRET_BYTES: RangeInclusive<usize> = 24..=64;
-/// A response is read only so that its connection can be reused. A longer or slower one closes the connection.
+/// A longer or slower response closes its connection.
 const RESPONSE_BYTES_MAX: usize = 16 * 1024;
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Below the 5 s after which Node.js and Uvicorn close an idle connection, so that no delivery crosses the closing.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
+/// A busy connection is never idle, so the client is replaced after this time, and its successor asks DNS again.
+const CLIENT_AGE_MS_MAX: u64 = 30_000;
 /// The next step after each TLS error that rustls reports only by name.
 const TLS_ADVICE: [(&str, &str); 3] = [
     ("UnknownIssuer", "; set the endpoint's `ca` to the CA that issued its certificate"),
@@ -90,7 +94,12 @@ pub struct Webhook {
     name: String,
     url: Url,
     secrets: SecretFile<WebhookSecrets>,
-    client: Client,
+    ca: Option<String>,
+    /// With the monotonic time of its creation.
+    client: Mutex<(Client, u64)>,
+    types: Vec<&'static str>,
+    /// Names this node in errors.
+    sender: String,
     env: Env,
 }
 
@@ -103,42 +112,65 @@ impl Webhook {
         ca: Option<&str>,
         env: &Env,
     ) -> Result<Self, String> {
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        // A redirect or a proxy would send the events to a host that no operator has chosen.
-        let mut client = Client::builder()
-            .redirect(reqwest::redirect::Policy::none())
-            .no_proxy()
-            .pool_idle_timeout(IDLE_TIMEOUT)
-            .user_agent(concat!("kindred/", env!("CARGO_PKG_VERSION")));
-        if let Some(pem) = ca {
-            let trusted = Certificate::from_pem_bundle(pem.as_bytes()).ok().filter(|trusted| !trusted.is_empty());
-            client = client.tls_certs_only(trusted.ok_or("`ca` has no PEM certificate; name the CA's certificate")?);
-        } else if url.scheme() == "http" {
-            // Without this, a system that has no CA certificates could not even use plain HTTP.
-            client = client.tls_certs_only([]);
-        }
-        let client = client.build().map_err(|error| format!("{}; set `ca` to a valid CA bundle", describe(error)))?;
-        Ok(Self { name: name.to_owned(), url, secrets, client, env: env.clone() })
+        Ok(Self {
+            name: name.to_owned(),
+            client: Mutex::new((new_client(&url, ca)?, env.clock.monotonic_ms())),
+            url,
+            secrets,
+            ca: ca.map(str::to_owned),
+            types: TYPE_NAMES.to_vec(),
+            sender: "the sending node".to_owned(),
+            env: env.clone(),
+        })
     }
 
-    async fn post(&self, event: Event) -> Result<(), String> {
+    /// Sends only the events that match a pattern, such as `session.ended` or `recovery.*`. Without any, it sends all.
+    pub fn with_types(mut self, patterns: &[String]) -> Result<Self, String> {
+        let matches =
+            |pattern: &str, name: &str| pattern.strip_suffix('*').map_or(pattern == name, |it| name.starts_with(it));
+        if let Some(unknown) = patterns.iter().find(|it| !TYPE_NAMES.iter().any(|name| matches(it.trim(), name))) {
+            return Err(format!("no event has the type {unknown:?}; the types are {}", TYPE_NAMES.join(", ")));
+        }
+        self.types.retain(|name| patterns.is_empty() || patterns.iter().any(|it| matches(it.trim(), name)));
+        Ok(self)
+    }
+
+    #[must_use]
+    pub fn sent_by(self, node: &str) -> Self {
+        Self { sender: format!("node {node}"), ..self }
+    }
+
+    fn client(&self) -> Client {
+        let now_ms = self.env.clock.monotonic_ms();
+        let (client, created_ms) = &mut *self.client.lock();
+        if now_ms >= *created_ms + CLIENT_AGE_MS_MAX {
+            *client = new_client(&self.url, self.ca.as_deref()).unwrap_or_else(|_| client.clone());
+            *created_ms = now_ms;
+        }
+        client.clone()
+    }
+
+    async fn post(&self, event: Event) -> Result<(), DeliveryFailure> {
         let Some(body) = json::event(&event).map(|body| body.to_string()) else { return Ok(()) };
         let timestamp = self.env.clock.wall_ms() / 1_000;
         let request = self
-            .client
+            .client()
             .post(self.url.clone())
             .header(CONTENT_TYPE, "application/json")
             .header("webhook-id", &event.id)
             .header("webhook-timestamp", timestamp)
             .header("webhook-signature", self.secrets.current().sign(&event.id, timestamp, &body));
-        let response = request.body(body).send().await.map_err(describe)?;
-        let status = response.status();
-        let _ = tokio::time::timeout(RESPONSE_TIMEOUT, discard(response)).await;
-        match status.as_u16() {
-            200..300 => Ok(()),
-            300..400 => Err(format!("HTTP {status}; redirects are not followed, so configure the final URL")),
-            _ => Err(format!("HTTP {status}")),
+        let sent = request.body(body).send().await;
+        let mut response = sent.map_err(|error| DeliveryFailure::new(FailureKind::Unavailable, describe(error)))?;
+        let mut body = Vec::new();
+        let _ = tokio::time::timeout(RESPONSE_TIMEOUT, read_body(&mut response, &mut body)).await;
+        if response.status().is_success() {
+            return Ok(());
         }
+        let now = UNIX_EPOCH + Duration::from_millis(self.env.clock.wall_ms());
+        let mut failure = response::failure(response.status(), response.headers(), &self.sender, now);
+        failure.answer = response::answer(&body, &self.url);
+        Err(failure)
     }
 }
 
@@ -148,16 +180,41 @@ impl WebhookEndpoint for Webhook {
     }
 
     fn deliver(&self, event: Event) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async { self.post(event).await.map_err(|failure| failure.error) })
+    }
+
+    fn attempt(&self, event: Event) -> BoxFuture<'_, Result<(), DeliveryFailure>> {
         Box::pin(self.post(event))
+    }
+
+    fn wants(&self, type_name: &str) -> bool {
+        self.types.contains(&type_name)
     }
 }
 
-async fn discard(mut response: Response) {
-    let mut bytes = 0;
-    while bytes < RESPONSE_BYTES_MAX
+fn new_client(url: &Url, ca: Option<&str>) -> Result<Client, String> {
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    // A redirect or a proxy would send the events to a host that no operator has chosen.
+    let mut client = Client::builder()
+        .redirect(reqwest::redirect::Policy::none())
+        .no_proxy()
+        .pool_idle_timeout(IDLE_TIMEOUT)
+        .user_agent(concat!("kindred/", env!("CARGO_PKG_VERSION")));
+    if let Some(pem) = ca {
+        let trusted = Certificate::from_pem_bundle(pem.as_bytes()).ok().filter(|trusted| !trusted.is_empty());
+        client = client.tls_certs_only(trusted.ok_or("`ca` has no PEM certificate; name the CA's certificate")?);
+    } else if url.scheme() == "http" {
+        // Without this, a system that has no CA certificates could not even use plain HTTP.
+        client = client.tls_certs_only([]);
+    }
+    client.build().map_err(|error| format!("{}; set `ca` to a valid CA bundle", describe(error)))
+}
+
+async fn read_body(response: &mut Response, body: &mut Vec<u8>) {
+    while body.len() < RESPONSE_BYTES_MAX
         && let Ok(Some(chunk)) = response.chunk().await
     {
-        bytes += chunk.len();
+        body.extend_from_slice(&chunk);
     }
 }
 

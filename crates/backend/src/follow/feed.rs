@@ -4,16 +4,18 @@
 
 use std::collections::BTreeSet;
 
-use kindred_core::id::hex;
+use kindred_core::id::{AccountId, hex};
 use kindred_wire::pb::edge::v1 as edge;
 use kindred_wire::pb::edge::v1::watch_reply::Event;
 use kindred_wire::pb::session::v1::ShardPosition;
+use kindred_wire::token::subject;
 use serde_json::{Value, json};
 
 use super::progress::Progress;
 
 /// Keeps a line well below the 1 MiB that clients accept.
 const SESSIONS_PER_LINE_MAX: usize = 4_096;
+const FLOORS_PER_LINE_MAX: usize = 2_048;
 
 #[derive(Default)]
 pub(super) struct Feed {
@@ -40,14 +42,16 @@ impl Feed {
         }
         let progress = self.progress.shards.entry(shard).or_default();
         let lines = match event {
-            Some(Event::Ended(ended)) => lines(shard, &ended.revocations, &ended.suspensions),
+            Some(Event::Ended(ended)) => {
+                [lines(shard, &ended.revocations, &ended.suspensions), floor_lines(&ended.token_floors)].concat()
+            }
             Some(Event::Snapshot(part)) => {
                 if part.last {
                     self.in_snapshot.remove(&shard)
                 } else {
                     self.in_snapshot.insert(shard)
                 };
-                lines(shard, &part.revocations, &part.suspensions)
+                [lines(shard, &part.revocations, &part.suspensions), floor_lines(&part.token_floors)].concat()
             }
             Some(Event::Alive(alive)) => {
                 progress.complete_ms = progress.complete_ms.max(Some(now_ms.saturating_sub(alive.age_ms)));
@@ -88,6 +92,15 @@ fn lines(shard: u32, revocations: &[edge::Revocation], notices: &[edge::Suspensi
     let suspended = notices.chunks(SESSIONS_PER_LINE_MAX).map(|part| part.iter().map(notice).collect::<Value>());
     let revoked = revoked.map(|sessions| json!({ "type": "revoked", "sessions": sessions }));
     revoked.chain(suspended.map(|all| json!({ "type": "suspended", "source": shard, "sessions": all }))).collect()
+}
+
+fn floor_lines(floors: &[edge::TokenFloor]) -> Vec<Value> {
+    let floor = |it: &edge::TokenFloor| {
+        let sub = subject(&AccountId::new(&it.account)?);
+        Some(json!({ "sub": sub, "auth_epoch": it.auth_epoch, "lock": it.lock, "keep_ms": it.keep_ms }))
+    };
+    let parts = floors.chunks(FLOORS_PER_LINE_MAX).map(|part| part.iter().filter_map(floor).collect::<Value>());
+    parts.map(|accounts| json!({ "type": "token_floors", "accounts": accounts })).collect()
 }
 
 #[cfg(test)]

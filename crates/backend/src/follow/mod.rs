@@ -70,7 +70,8 @@ pub(crate) async fn start(
     let (requests, receiver) = mpsc::unbounded_channel();
     let positions = progress.positions();
     let gateway = progress.subscriber.clone().into();
-    let follow = edge::Follow { shards: Vec::new(), after: positions.clone(), gateway };
+    let follow =
+        edge::Follow { shards: Vec::new(), after: positions.clone(), gateway, uncounted: false, token_floors: true };
     for message in [Message::Follow(follow), Message::Applied(edge::Applied { positions })] {
         let _ = requests.send(edge::WatchRequest { message: Some(message) });
     }

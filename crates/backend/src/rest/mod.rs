@@ -6,7 +6,7 @@ mod schema;
 use std::convert::Infallible;
 use std::future::ready;
 
-use axum::body::Body;
+use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
@@ -33,6 +33,8 @@ enum Call {
     ListSessions,
     SignOut,
     SignOutAll,
+    RevokeAccess,
+    CancelRecovery,
     Lock,
     Unlock,
     DeleteAccount,
@@ -41,10 +43,12 @@ enum Call {
 }
 
 /// Each call's path, and the name that it has in the protobuf file and in metrics.
-const CALLS: [(&str, &str, Call); 8] = [
+const CALLS: [(&str, &str, Call); 10] = [
     ("/v1/list-sessions", "ListSessions", Call::ListSessions),
     ("/v1/sign-out", "SignOut", Call::SignOut),
     ("/v1/sign-out-all", "SignOutAll", Call::SignOutAll),
+    ("/v1/revoke-access", "RevokeAccess", Call::RevokeAccess),
+    ("/v1/cancel-recovery", "CancelRecovery", Call::CancelRecovery),
     ("/v1/lock", "Lock", Call::Lock),
     ("/v1/unlock", "Unlock", Call::Unlock),
     ("/v1/delete-account", "DeleteAccount", Call::DeleteAccount),
@@ -59,15 +63,16 @@ pub(crate) async fn respond(api: &BackendApi, request: Request, closing: Cancell
     if path == openapi::PATH {
         return match *verb {
             Method::GET | Method::HEAD => ([(CONTENT_TYPE, JSON)], openapi::DOCUMENT.as_str()).into_response(),
-            _ => wrong_method("GET, HEAD"),
+            _ => wrong_method(verb, "GET, HEAD"),
         };
     }
     let Some(&(_, method, call)) = CALLS.iter().find(|(known, ..)| *known == path) else {
         metrics::record_rejection("path");
-        return error(StatusCode::NOT_FOUND, &invalid("no such call; GET /openapi.json lists the calls"));
+        let why = format!("no such call as {path:.200}; GET /openapi.json lists the calls");
+        return error(StatusCode::NOT_FOUND, &invalid(&why));
     };
     if verb != Method::POST {
-        return wrong_method("POST");
+        return wrong_method(verb, "POST");
     }
     let backend = match api.options.keys.current().authenticate(request.headers()) {
         Ok(backend) => backend,
@@ -85,15 +90,16 @@ pub(crate) async fn respond(api: &BackendApi, request: Request, closing: Cancell
 }
 
 async fn read(body: Body) -> Result<Bytes, (StatusCode, String)> {
+    let size = body.size_hint().exact().map(|bytes| format!(" of {bytes} bytes")).unwrap_or_default();
     match tokio::time::timeout(READ_TIMEOUT, Limited::new(body, REQUEST_BYTES_MAX).collect()).await {
         Ok(Ok(body)) => Ok(body.to_bytes()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => {
-            let why = format!("the body is larger than {REQUEST_BYTES_MAX} bytes; send only the call's fields");
+            let why = format!("the body{size} is larger than {REQUEST_BYTES_MAX} bytes; send only the call's fields");
             Err((StatusCode::PAYLOAD_TOO_LARGE, why))
         }
         Ok(Err(error)) => Err((StatusCode::BAD_REQUEST, format!("the body is incomplete ({error}); send it again"))),
         Err(_) => {
-            let why = format!("the body did not arrive within {READ_TIMEOUT:?}; check its Content-Length");
+            let why = format!("the body{size} did not arrive within {READ_TIMEOUT:?}; check its Content-Length");
             Err((StatusCode::REQUEST_TIMEOUT, why))
         }
     }
@@ -112,6 +118,8 @@ async fn run(
         Call::ListSessions => json!(accounts.list_sessions(backend, decode(message, body)?).await?),
         Call::SignOut => json!(accounts.sign_out(backend, decode(message, body)?).await?),
         Call::SignOutAll => json!(accounts.sign_out_all(backend, decode(message, body)?).await?),
+        Call::RevokeAccess => json!(accounts.revoke_access(backend, decode(message, body)?).await?),
+        Call::CancelRecovery => json!(accounts.cancel_recovery(backend, decode(message, body)?).await?),
         Call::Lock => json!(accounts.lock(backend, decode(message, body)?).await?),
         Call::Unlock => json!(accounts.unlock(backend, decode(message, body)?).await?),
         Call::DeleteAccount => json!(accounts.delete_account(backend, decode(message, body)?).await?),
@@ -147,9 +155,9 @@ fn invalid(why: &str) -> Failure {
     Failure::new(Reason::InvalidRequest).with(WHY, why)
 }
 
-fn wrong_method(allowed: &'static str) -> Response {
+fn wrong_method(seen: &Method, allowed: &'static str) -> Response {
     metrics::record_rejection("path");
-    let failure = invalid(&format!("this path does not have that method; use {allowed}"));
+    let failure = invalid(&format!("this path does not have the method {:.16}; use {allowed}", seen.as_str()));
     ([(ALLOW, allowed)], error(StatusCode::METHOD_NOT_ALLOWED, &failure)).into_response()
 }
 

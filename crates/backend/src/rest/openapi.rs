@@ -90,7 +90,8 @@ fn error() -> Value {
 fn event() -> Value {
     let text = || of_type("string");
     let number = || of_type("integer");
-    let data = object([("account?", text()), ("sequence?", number()), ("set_version?", number())]);
+    let data =
+        object([("account?", text()), ("generation?", number()), ("sequence?", number()), ("set_version?", number())]);
     let time = json!({ "type": "string", "format": "date-time" });
     let mut event = object([("id", text()), ("type", text()), ("timestamp", time), ("data", data)]);
     event["description"] = "Also the body of a webhook. docs/reference/backend.md lists each type's data.".into();
@@ -108,6 +109,8 @@ fn follow_line() -> Value {
     let kind = |name| ("type", json!({ "const": name }));
     let revocation = object([("id", text()), ("reason", text()), ("keep_ms", number())]);
     let notice = object([("id", text()), ("keep_ms", number())]);
+    let floor =
+        object([("sub", text()), ("auth_epoch", number()), ("lock", of_type("boolean")), ("keep_ms", number())]);
     let sync = object([("oldest_age_ms", number()), ("newest_age_ms", number())]);
     let partial = object([("regions", list(&text())), ("oldest_age_ms", number()), ("newest_age_ms", number())]);
     let lines = [
@@ -122,6 +125,11 @@ fn follow_line() -> Value {
         (
             "Replaces this source's suspension of each session; a `keep_ms` of 0 lifts it. A revocation prevails.",
             object([kind("suspended"), ("source", number()), ("sessions", list(&notice))]),
+        ),
+        (
+            "For `keep_ms`, a token with this `sub` is stale if its `ae` claim is absent or below `auth_epoch`. A \
+             verifier that does not enforce locks ignores the entries with `lock`.",
+            object([kind("token_floors"), ("accounts", list(&floor))]),
         ),
         (
             "Sent about once a second, and last. `now_ms` is the node's wall clock. `sync` gives the staleness of the \

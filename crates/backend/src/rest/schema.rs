@@ -109,11 +109,15 @@ fn field_schema(field: &FieldDescriptorProto) -> Value {
             json!({ "type": "string", "minLength": 1, "maxLength": ACCOUNT_ID_BYTES_MAX, "examples": ["auth0|64f1"] })
         }
         (_, "reason") => text(&format!("^[a-z0-9_.-]{{1,{REASON_BYTES_MAX}}}$"), "password_changed"),
-        (_, "id" | "session" | "sessions") => text("^[0-9a-fA-F]{32}$", "5f0c2a9e41d8473bb6e07a13c98d2f64"),
+        (_, "id" | "recovery" | "session" | "sessions") => {
+            text("^[0-9a-fA-F]{32}$", "5f0c2a9e41d8473bb6e07a13c98d2f64")
+        }
         (_, "role") => json!({ "type": "string", "enum": ["primary", "companion"] }),
         _ => json!({ "type": "string" }),
     };
-    if field.proto3_optional() {
+    if field.proto3_optional() && field.r#type() == Type::Message {
+        schema = json!({ "anyOf": [schema, { "type": "null" }] });
+    } else if field.proto3_optional() {
         schema["type"] = json!([schema["type"], "null"]);
     }
     if field.label() == Label::Repeated { json!({ "type": "array", "items": schema }) } else { schema }

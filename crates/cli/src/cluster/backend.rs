@@ -53,7 +53,7 @@ impl BackendOptions {
         let mut webhooks = BTreeMap::new();
         if let Some(WebhookOptions { url, secret }) = &self.webhook {
             let secret = replace(root.join(SECRET_FILE), secret)?;
-            webhooks.insert(NAME.to_owned(), config::Webhook { url: url.clone(), secret, ca: None });
+            webhooks.insert(NAME.to_owned(), config::Webhook { url: url.clone(), secret, ca: None, types: Vec::new() });
         }
         Ok((backend, webhooks))
     }

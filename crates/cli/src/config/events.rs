@@ -44,7 +44,7 @@ impl Events {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Webhook {
-    /// The `https://` or `http://` URL that receives every event. Give every node the same endpoints, up to 16.
+    /// The `https://` or `http://` URL that receives the events. Give every node the same endpoints, up to 16.
     #[serde(serialize_with = "without_secrets")]
     pub url: String,
     /// Path of a file with one or more `whsec_…` lines, each of which signs every delivery.
@@ -52,6 +52,9 @@ pub struct Webhook {
     /// PEM file with the CAs to trust instead of the system's.
     #[serde(default)]
     pub ca: Option<PathBuf>,
+    /// The types of events to send, such as `["session.ended", "recovery.*"]`; all if empty. Gaps are always sent.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub types: Vec<String>,
 }
 
 /// Hides the URL's credentials and query from `kindred config show`.
@@ -104,7 +107,7 @@ mod tests {
             ("https://app.example/hook?key=a@s3cret", "https://***?***"),
             ("ann:s3cret@app.example", "***@app.example"),
         ] {
-            let webhook = Webhook { url: url.into(), secret: PathBuf::new(), ca: None };
+            let webhook = Webhook { url: url.into(), secret: PathBuf::new(), ca: None, types: Vec::new() };
             assert_eq!(serde_json::json!(webhook)["url"], shown);
         }
     }

@@ -26,6 +26,7 @@
 //! # None }
 //! ```
 
+mod clock;
 mod error;
 mod nonce;
 mod proof;
@@ -33,12 +34,11 @@ mod replay;
 mod request;
 mod url;
 
-use std::sync::atomic::{AtomicI64, Ordering};
-
 use kindred_core::env::Env;
 use kindred_core::id::PublicKey;
 use parking_lot::Mutex;
 
+use self::clock::ProofClock;
 use self::nonce::Nonces;
 use self::replay::{ProofId, ReplayCache};
 use crate::{Gateway, Verdict};
@@ -62,6 +62,7 @@ pub const JTI_BYTES_MAX: usize = 256;
 pub const NONCE_TTL_MS: i64 = 5 * 60_000;
 /// Without nonces, how far a proof's `iat` may be from the verifier's clock, in either direction.
 pub const IAT_LEEWAY_MS: i64 = 60_000;
+const QUOTED_METHOD_CHARS_MAX: usize = 16;
 
 /// Configuration of a [`Verifier`].
 #[derive(Clone, Debug)]
@@ -118,21 +119,19 @@ impl Proof {
 
 /// Verifies proofs, issues nonces and remembers the proofs that were used. Share one among all requests of a process.
 pub struct Verifier {
-    env: Env,
+    clock: ProofClock,
     required: bool,
     origins: Vec<Origin>,
     nonces: Option<Nonces>,
     used: Mutex<ReplayCache>,
-    /// The largest lead of the wall clock over the monotonic clock so far.
-    wall_offset_ms: AtomicI64,
 }
 
 impl Verifier {
     /// Creates a verifier. It refuses the proofs that a previous process may have accepted, except with
     /// [`Freshness::SharedNonce`], where that process counts as another replica.
     pub fn new(env: &Env, options: Options) -> Self {
-        let wall_offset_ms = AtomicI64::new(i64::MIN);
-        let started_ms = steady_wall_ms(env, &wall_offset_ms);
+        let clock = ProofClock::new(env);
+        let started_ms = clock.now_ms();
         let nonces = match options.freshness {
             Freshness::Nonce => Some(Nonces::new(env, &NonceKey::random(env))),
             Freshness::SharedNonce(key) => Some(Nonces::new(env, &key)),
@@ -141,7 +140,7 @@ impl Verifier {
         let lifetime_ms = if nonces.is_some() { NONCE_TTL_MS } else { IAT_LEEWAY_MS };
         let floor_ms = if nonces.is_some() { i64::MIN } else { started_ms };
         let used = Mutex::new(ReplayCache::new(options.proofs_max, lifetime_ms, floor_ms));
-        Self { env: env.clone(), required: options.required, origins: options.origins, nonces, used, wall_offset_ms }
+        Self { clock, required: options.required, origins: options.origins, nonces, used }
     }
 
     /// Whether tokens without a proof are refused.
@@ -152,7 +151,7 @@ impl Verifier {
     /// A fresh nonce for the `DPoP-Nonce` header; `None` with [`Freshness::IssuedAt`]. Send it in every response to a
     /// DPoP request, so that an active device never has to repeat a request.
     pub fn nonce(&self) -> Option<String> {
-        self.nonces.as_ref().map(|nonces| nonces.issue(self.now_ms()))
+        self.nonces.as_ref().map(|nonces| nonces.issue(self.clock.now_ms()))
     }
 
     /// The number of proofs in the replay cache.
@@ -201,20 +200,20 @@ impl Verifier {
         if claims.token_hash != Some(proof::token_hash(request.token)) {
             return Err(Error::TokenHash);
         }
-        let now_ms = self.now_ms();
+        let now_ms = self.clock.now_ms();
         let issued_ms = match &self.nonces {
             Some(nonces) => nonces.issued_ms(claims.nonce.as_deref().ok_or(Error::NonceMissing)?, now_ms)?,
             None if claims.issued_ms.abs_diff(now_ms) <= IAT_LEEWAY_MS.unsigned_abs() => claims.issued_ms,
             None => return Err(Error::IssuedAt),
         };
-        Ok(Proof { key, id: ProofId::new(&key, &claims.id), issued_ms })
+        Ok(Proof { key, id: ProofId::new(&key, &claims.id), issued_ms: self.clock.to_cache_ms(issued_ms) })
     }
 
     /// Records the use of a proof, and fails if it is not the first. Anyone can make proofs, so call this only after
     /// the token has been found genuine and bound to the proof's key.
     pub fn consume(&self, proof: Proof) -> Result<(), Error> {
         let too_old = if self.nonces.is_some() { Error::NonceStale } else { Error::IssuedAt };
-        let now_ms = self.now_ms();
+        let now_ms = self.clock.to_cache_ms(self.clock.now_ms());
         self.used.lock().insert(proof.id, proof.issued_ms, now_ms).map_err(|refusal| match refusal {
             replay::Refusal::Seen => Error::Replayed,
             replay::Refusal::TooOld => too_old,
@@ -222,31 +221,35 @@ impl Verifier {
         })
     }
 
-    /// The message of `error`, which `request` has got. For [`Error::Url`], it names both URLs. Like the error's own
-    /// message, it has no character that needs escaping in a header or in JSON.
+    /// The message of `error`, which `request` has got, with the URLs, methods or times that differ. Like the error's
+    /// own message, it has no character that needs escaping in a header or in JSON.
     pub fn explain(&self, request: &Request<'_>, error: Error) -> String {
-        let proof = request.proofs.first().filter(|_| error == Error::Url);
+        let proof = request.proofs.first().filter(|_| matches!(error, Error::Url | Error::Method | Error::IssuedAt));
         let Some((_, claims)) = proof.and_then(|proof| proof::verify(proof).ok()) else { return error.to_string() };
-        let signed = url::quote(&url::normalize(&claims.url).unwrap_or_default());
-        let expected = url::quote(&url::expected(request.url, &self.origins).join(" or "));
-        format!(
-            "the DPoP proof is for {signed}, but the request is for {expected}; if a proxy changes the URL, configure \
-             the server's public URL"
-        )
+        let method =
+            |text: &str| text.chars().filter(char::is_ascii_alphabetic).take(QUOTED_METHOD_CHARS_MAX).collect();
+        let (signed, expected, advice): (String, String, _) = match error {
+            Error::IssuedAt => {
+                let offset_s = claims.issued_ms.saturating_sub(self.clock.now_ms()) / 1_000;
+                return format!("{error} (it is {offset_s:+} s from the server's clock)");
+            }
+            Error::Method => (method(&claims.method), method(request.method), "set htm to the method of the request"),
+            _ => (
+                url::quote(&url::normalize(&claims.url).unwrap_or_default()),
+                url::quote(&url::expected(request.url, &self.origins).join(" or ")),
+                "if a proxy changes the URL, configure the server's public URL",
+            ),
+        };
+        format!("the DPoP proof is for {signed}, but the request is for {expected}; {advice}")
     }
 
-    fn now_ms(&self) -> i64 {
-        steady_wall_ms(&self.env, &self.wall_offset_ms)
+    /// Dates nonces by [`Gateway::cluster_time_ms`] from now on, so that replicas agree whatever their own clocks say.
+    /// Call it before each check.
+    pub fn follow_clock(&self, cluster_time_ms: u64) {
+        if self.nonces.is_some() {
+            self.clock.follow(cluster_time_ms);
+        }
     }
-}
-
-/// The wall clock without its backward steps, which would make expired proofs acceptable again.
-fn steady_wall_ms(env: &Env, offset_ms: &AtomicI64) -> i64 {
-    // In this order, a pause between the two readings cannot raise the offset.
-    let [wall_ms, monotonic_ms] =
-        [env.clock.wall_ms(), env.clock.monotonic_ms()].map(|ms| i64::try_from(ms).unwrap_or(i64::MAX));
-    let lead_ms = wall_ms - monotonic_ms;
-    monotonic_ms.saturating_add(offset_ms.fetch_max(lead_ms, Ordering::Relaxed).max(lead_ms))
 }
 
 impl Gateway {

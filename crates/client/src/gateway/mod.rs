@@ -24,6 +24,7 @@ mod revocation_replay;
 pub(crate) mod revocation_set;
 mod state;
 mod state_file;
+mod strict;
 #[cfg(test)]
 mod tests;
 mod token_cache;
@@ -52,7 +53,9 @@ use tonic::Status as RpcStatus;
 use self::connections::Connections;
 use self::revocation_replay::RevocationReplay;
 use self::state::GatewayState;
-use crate::revocations::Feed;
+use self::strict::StrictRules;
+use self::strict::pauses::{self, Pauses};
+use crate::revocations::{Feed, FeedDetails};
 use crate::{Client, Error, RetryPolicy};
 
 #[doc(hidden)]
@@ -73,6 +76,7 @@ const KEY_RETRY_POLICY: RetryPolicy = RetryPolicy {
     pause_max: Duration::from_secs(1),
 };
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const CONFIRMS_MAX: usize = 256;
 /// Deadline for [`Gateway::confirm`] and [`Gateway::connect`], including retries.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
@@ -102,6 +106,22 @@ impl Default for Options {
     }
 }
 
+/// What a [`Gateway`] does with the revocations.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Mode {
+    /// It waits for every shard, and trusts what it has for [`Options::failstatic`] after any failure.
+    #[default]
+    Basic,
+    /// It follows the rules for the processes of a backend in `docs/reference/tokens.md`, and token floors. Call
+    /// [`Gateway::caught_up`] before each check.
+    Strict,
+    /// Like `Strict`, and the tokens of a locked account are stale.
+    StrictWithLocks,
+    /// It keeps them only to replay them after a restore. `Revocations/Await` does not count it.
+    ReplayOnly,
+}
+
 /// Checks tokens locally. Background tasks keep its keys and revocations current until the last clone is dropped.
 #[derive(Clone)]
 pub struct Gateway {
@@ -110,6 +130,7 @@ pub struct Gateway {
     options: Arc<Options>,
     confirms: Arc<Semaphore>,
     connections: Arc<Connections>,
+    pauses: Option<Arc<Pauses>>,
     critical: CriticalTasks,
     _tasks: Arc<JoinSet<()>>,
 }
@@ -138,6 +159,11 @@ impl Gateway {
     /// Loads the state file and starts following the cluster. Fails if the file exists but cannot be read. A corrupt
     /// file is logged and ignored.
     pub fn start(client: &Client, env: &Env, options: Options) -> io::Result<Self> {
+        Self::start_as(Mode::Basic, client, env, options)
+    }
+
+    /// Like [`Self::start`], in another mode.
+    pub fn start_as(mode: Mode, client: &Client, env: &Env, options: Options) -> io::Result<Self> {
         let failstatic_ms = u64::try_from(options.failstatic.min(FAILSTATIC_MAX).as_millis()).unwrap_or(u64::MAX);
         let state = Arc::new(GatewayState::new(env.clone(), failstatic_ms, options.tokens_max));
         if let Some(path) = &options.file {
@@ -154,20 +180,41 @@ impl Gateway {
         let critical = CriticalTasks::default();
         let takeovers = connections::poll_takeovers(connections.clone(), client.clone());
         let keys = refresh_keys(state.clone(), connections.clone(), client.clone().with_retry_policy(KEY_RETRY_POLICY));
-        let revocations = follow_revocations(state.clone(), connections.clone(), client.clone());
+        let pauses = matches!(mode, Mode::Strict | Mode::StrictWithLocks).then(|| Arc::new(Pauses::new(&state)));
+        if let Some(pauses) = &pauses {
+            tasks.spawn(critical.guard("pause detection", detect_pauses(pauses.clone(), state.clone())));
+        }
+        let revocations = follow_revocations(state.clone(), connections.clone(), client.clone(), mode, pauses.clone());
         tasks.spawn(critical.guard("takeover polling", takeovers));
         tasks.spawn(critical.guard("key refresh", keys));
         tasks.spawn(critical.guard("revocation feed", revocations));
         tasks.spawn(critical.guard("state file writer", save_periodically(state.clone(), options.clone())));
         let client = client.clone();
         let confirms = Arc::new(Semaphore::new(CONFIRMS_MAX));
-        Ok(Self { state, client, options, confirms, connections, critical, _tasks: Arc::new(tasks) })
+        Ok(Self { state, client, options, confirms, connections, pauses, critical, _tasks: Arc::new(tasks) })
     }
 
     /// Waits until the gateway has keys and revocations, from a node or from the state file.
     pub async fn ready(&self) {
         // Cannot fail: `self` owns the sender.
         let _ = self.state.is_ready().wait_for(|is_ready| *is_ready).await;
+    }
+
+    /// In a strict [`Mode`], waits after a pause of this process until the missed revocations have arrived, or for 10 s.
+    pub async fn caught_up(&self) {
+        while self.pauses.as_ref().is_some_and(|pauses| pauses.is_catching_up(&self.state)) {
+            sleep(CATCH_UP_POLL_INTERVAL).await;
+        }
+    }
+
+    /// The nodes' clock, in ms since the Unix epoch. It is this machine's until a node has answered.
+    pub fn cluster_time_ms(&self) -> u64 {
+        self.state.wall_ms().saturating_add_signed(-self.state.clock_ahead_ms())
+    }
+
+    /// Whether a token is from before a lock or a restore that affects it. A check reports it as expired.
+    pub fn is_below_floor(&self, token: &str) -> bool {
+        self.state.session(token).is_ok_and(|session| self.state.floors.denies(&session.account, token))
     }
 
     /// Completes with the name of a background task that has panicked. The gateway then no longer follows the cluster,
@@ -291,6 +338,7 @@ async fn save(state: &Arc<GatewayState>, options: &Options) -> io::Result<()> {
 async fn save_periodically(state: Arc<GatewayState>, options: Arc<Options>) {
     loop {
         sleep(SAVE_INTERVAL).await;
+        state.floors.expire(state.now_ms());
         if let Err(error) = save(&state, &options).await {
             tracing::warn!(%error, "cannot write the gateway state file; keeping the previous one");
         }
@@ -325,16 +373,36 @@ async fn refresh_keys(state: Arc<GatewayState>, connections: Arc<Connections>, c
     }
 }
 
-async fn follow_revocations(state: Arc<GatewayState>, connections: Arc<Connections>, client: Client) {
+async fn detect_pauses(pauses: Arc<Pauses>, state: Arc<GatewayState>) {
+    loop {
+        sleep(pauses::TICK).await;
+        pauses.detect(&state);
+    }
+}
+
+async fn follow_revocations(
+    state: Arc<GatewayState>,
+    connections: Arc<Connections>,
+    client: Client,
+    mode: Mode,
+    pauses: Option<Arc<Pauses>>,
+) {
     let after = state.revoked().positions.clone();
     let mut feed = Feed::follow(&client, after);
+    feed.is_uncounted = mode == Mode::ReplayOnly;
+    feed.details = pauses.is_some().then(FeedDetails::default);
+    let mut rules = pauses.map(|pauses| StrictRules::new(pauses, mode == Mode::StrictWithLocks, client.channels.len()));
     let mut replay = RevocationReplay::default();
     loop {
-        let event = tokio::select! {
+        let mut event = tokio::select! {
             biased;
-            event = feed.next() => event,
+            event = feed.next_or_failure() => event,
             () = replay.drive() => continue,
         };
+        if let Some(rules) = &mut rules {
+            event = rules.observe(event, &mut feed, &state);
+        }
+        let Some(event) = event else { continue };
         replay.observe(&event, &state, &client);
         let ended = connections::revoked_sessions(&event);
         state.apply_event(event, feed.positions(), feed.shards());

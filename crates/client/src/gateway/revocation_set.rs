@@ -38,6 +38,8 @@ pub(crate) struct RevocationSet {
     /// For shards with an unfinished revocation replay, the positions before the disaster recovery. The state file
     /// stores these instead, so that a restarted gateway repeats the replay.
     pub(crate) replay_positions: BTreeMap<u32, Position>,
+    /// Each shard's region, if complete regions are served without waiting for the others.
+    pub(crate) regions: BTreeMap<u32, String>,
     /// Whether every shard's revocations have been complete at least once.
     is_complete: bool,
 }
@@ -117,6 +119,12 @@ impl RevocationSet {
     pub(crate) fn complete_ms(&self) -> Option<(i64, i64)> {
         let known = || self.shards.values().flatten().copied();
         known().min().zip(known().max()).filter(|_| self.is_complete)
+    }
+
+    /// The time up to which the revocations of one of [`Self::regions`] are complete.
+    pub(crate) fn region_complete_ms(&self, region: &str) -> Option<i64> {
+        let shards = self.regions.iter().filter(|(_, name)| *name == region);
+        shards.map(|(shard, _)| self.shards.get(shard).copied().flatten()).min().flatten()
     }
 
     /// Sets the list of shards to track. Ignores an empty list, which means that no node has sent one yet.

@@ -18,6 +18,7 @@ use super::hashes::{SessionHash, session_hash, session_hash_in};
 use super::keys::{Keys, PublishedKeys, is_same_instance};
 use super::revocation_filter::RevocationFilter;
 use super::revocation_set::RevocationSet;
+use super::strict::floors::TokenFloors;
 use super::token_cache::{CachedToken, TokenCache};
 use super::verdict::{Session, SignedOut, Verdict};
 use super::{KEY_REFRESH_COOLDOWN, RETRY_AFTER_MS};
@@ -30,6 +31,9 @@ const NEVER_MS: i64 = i64::MIN;
 pub(crate) struct GatewayState {
     env: Env,
     failstatic_ms: i64,
+    /// Replaces `failstatic_ms` if it is shorter.
+    trust_ms: AtomicI64,
+    pub(crate) floors: TokenFloors,
     tokens: TokenCache,
     keys: ArcSwap<Keys>,
     published_keys: PublishedKeys,
@@ -58,6 +62,8 @@ impl GatewayState {
         let revoked = RevocationSet::default();
         let state = Self {
             failstatic_ms: i64::try_from(failstatic_ms).unwrap_or(i64::MAX),
+            trust_ms: AtomicI64::new(i64::MAX),
+            floors: TokenFloors::default(),
             tokens: TokenCache::new(tokens_max, &env),
             keys: ArcSwap::default(),
             published_keys: PublishedKeys::default(),
@@ -81,7 +87,7 @@ impl GatewayState {
     pub(crate) fn check(&self, token: &str, holder: Option<&PublicKey>) -> Verdict {
         match self.verify(token) {
             Ok(_) if holder.is_some_and(|holder| !is_bound_to(token, holder)) => Verdict::Malformed(TokenError::Holder),
-            Ok((session, hash)) => self.verdict(session, hash),
+            Ok((session, hash)) => self.verdict(token, session, hash),
             Err(verdict) => verdict,
         }
     }
@@ -136,20 +142,25 @@ impl GatewayState {
         Verdict::Undetermined { retry_after_ms: RETRY_AFTER_MS }
     }
 
-    fn verdict(&self, session: Session, hash: SessionHash) -> Verdict {
+    fn verdict(&self, token: &str, session: Session, hash: SessionHash) -> Verdict {
         let window_start_ms = self.window_start_ms();
         // Load these before the revocation lookup, so that they never cover revocations that the lookup missed.
-        let last_contact_ms = self.last_contact_ms.load(Ordering::Acquire);
-        let complete_ms = self.complete_ms.load(Ordering::Acquire);
+        let (mut complete_ms, last_contact_ms) = self.sync_ms();
+        if complete_ms == NEVER_MS {
+            complete_ms =
+                claims(token).and_then(|it| self.revoked().region_complete_ms(&it.region)).unwrap_or(NEVER_MS);
+        }
         if let Some(denied) = self.denied_at(hash, &session.id) {
             return denied;
         }
-        if last_contact_ms <= window_start_ms {
+        if last_contact_ms <= window_start_ms || complete_ms == NEVER_MS {
             return Verdict::Undetermined { retry_after_ms: RETRY_AFTER_MS };
         }
         // A token is stale only if it had expired while its home shard could still renew it. The gateway does not know
         // that shard, so it uses the least current one.
-        if self.wall_s(complete_ms.max(window_start_ms)) >= session.expires_s.saturating_add(LEEWAY_S) {
+        if self.wall_s(complete_ms.max(window_start_ms)) >= session.expires_s.saturating_add(LEEWAY_S)
+            || self.floors.denies(&session.account, token)
+        {
             return Verdict::Stale(TokenError::Expired);
         }
         Verdict::Valid(session)
@@ -185,7 +196,17 @@ impl GatewayState {
 
     /// The start of the fail-static window. Older information is too stale for a verdict.
     pub(crate) fn window_start_ms(&self) -> i64 {
-        self.now_ms().saturating_sub(self.failstatic_ms)
+        self.now_ms().saturating_sub(self.failstatic_ms.min(self.trust_ms.load(Ordering::Relaxed)))
+    }
+
+    pub(crate) fn limit_trust(&self, trust_ms: i64) {
+        self.trust_ms.store(trust_ms, Ordering::Relaxed);
+    }
+
+    /// The times up to which the least and the most current shard are complete.
+    pub(crate) fn sync_ms(&self) -> (i64, i64) {
+        let last_contact_ms = self.last_contact_ms.load(Ordering::Acquire);
+        (self.complete_ms.load(Ordering::Acquire), last_contact_ms)
     }
 
     /// Converts a local monotonic time to the nodes' wall clock, in seconds.
@@ -247,7 +268,9 @@ impl GatewayState {
     pub(crate) fn update_revocations(&self, change: impl FnOnce(&mut RevocationSet, i64)) {
         let mut revoked = self.revoked.write();
         change(&mut revoked, self.now_ms());
-        let (complete_ms, last_contact_ms) = revoked.complete_ms().unwrap_or((NEVER_MS, NEVER_MS));
+        let newest_region_ms = || revoked.regions.values().filter_map(|name| revoked.region_complete_ms(name)).max();
+        let (complete_ms, last_contact_ms) =
+            revoked.complete_ms().unwrap_or_else(|| (NEVER_MS, newest_region_ms().unwrap_or(NEVER_MS)));
         self.complete_ms.store(complete_ms, Ordering::Release);
         self.last_contact_ms.store(last_contact_ms, Ordering::Release);
         drop(revoked);
@@ -297,7 +320,7 @@ impl GatewayState {
     }
 
     fn update_readiness(&self) {
-        let is_ready = self.keys.load().set.version > 0 && self.complete_ms.load(Ordering::Relaxed) != NEVER_MS;
+        let is_ready = self.keys.load().set.version > 0 && self.last_contact_ms.load(Ordering::Relaxed) != NEVER_MS;
         self.is_ready.send_if_modified(|was| std::mem::replace(was, is_ready) != is_ready);
     }
 }

@@ -11,7 +11,7 @@ use std::path::Path;
 use kindred_core::crypto::canonical::sha256;
 use kindred_core::id::Digest;
 use kindred_wire::convert::raw;
-use kindred_wire::pb::edge::v1::{GetKeysReply, Revocation, SuspensionNotice};
+use kindred_wire::pb::edge::v1::{GetKeysReply, Revocation, SuspensionNotice, TokenFloor};
 use kindred_wire::pb::session::v1 as pb;
 use prost::Message as _;
 
@@ -35,6 +35,8 @@ struct StateFile {
     /// How far the gateway's wall clock was ahead of the nodes' at the time of writing.
     #[prost(sint64, tag = "5")]
     clock_ahead_ms: i64,
+    #[prost(message, repeated, tag = "6")]
+    floors: Vec<TokenFloor>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -57,7 +59,9 @@ pub(crate) fn write(state: &GatewayState, path: &Path) -> io::Result<()> {
     let keys = Some(state.keys().reply.clone());
     let wall_ms = state.wall_ms();
     let clock_ahead_ms = state.clock_ahead_ms();
-    let stored = StateFile { wall_ms, keys, shards: shards(state), clock_ahead_ms }.encode_to_vec();
+    let shards = shards(state);
+    let floors = state.floors.export(state.now_ms());
+    let stored = StateFile { wall_ms, keys, shards, clock_ahead_ms, floors }.encode_to_vec();
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".new");
     // Owner-only, because the file reveals which sessions ended and why.
@@ -103,7 +107,8 @@ pub(crate) fn read(state: &GatewayState, path: &Path) -> io::Result<()> {
     if sha256(&[stored]).as_bytes() != digest {
         return Err(corrupt());
     }
-    let StateFile { wall_ms, keys, shards, clock_ahead_ms } = StateFile::decode(stored).map_err(|_| corrupt())?;
+    let StateFile { wall_ms, keys, shards, clock_ahead_ms, floors } =
+        StateFile::decode(stored).map_err(|_| corrupt())?;
     // The wall clock measures the downtime; if it went backwards, the age of the state is unknown. Downtime does not
     // count against a revocation's retention, so a wrong clock cannot drop one.
     let wall_now_ms = state.wall_ms();
@@ -113,6 +118,7 @@ pub(crate) fn read(state: &GatewayState, path: &Path) -> io::Result<()> {
         state.set_clock(wall_now_ms.saturating_add_signed(clock_ahead_ms.saturating_neg()));
     }
     state.replace_keys(keys.unwrap_or_default());
+    floors.iter().for_each(|floor| state.floors.raise(floor, state.now_ms()));
     let too_old_ms = state.window_start_ms();
     state.update_revocations(|revoked, now_ms| {
         for StoredShard { shard, position, age_ms, revocations, suspensions } in shards {

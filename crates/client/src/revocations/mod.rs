@@ -8,6 +8,8 @@
 //! **Invariant:** a position advances only together with the events that it covers. After a gap the feed reconnects
 //! from its current position. Duplicate messages are ignored.
 
+mod details;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::time::Duration;
@@ -26,6 +28,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::{Status, Streaming};
 
+pub(crate) use self::details::FeedDetails;
 use crate::{Client, Error};
 
 pub use kindred_wire::pb::session::v1::{EndReason, Position};
@@ -146,6 +149,10 @@ pub struct Feed {
     /// This gateway's id, assigned by the first node. It keeps a node that has not noticed a dead stream from counting
     /// the gateway twice.
     gateway: Bytes,
+    /// Whether `Await` must ignore this subscriber.
+    pub(crate) is_uncounted: bool,
+    /// Collected only if it is set.
+    pub(crate) details: Option<FeedDetails>,
     stream: Option<Streaming<pb::WatchReply>>,
     /// The remainder of a message whose suspensions were already returned. The position advances with the remainder.
     remainder: Option<pb::WatchReply>,
@@ -177,6 +184,8 @@ impl Feed {
             shards: BTreeSet::new(),
             applied: watch::Sender::default(),
             gateway: Bytes::new(),
+            is_uncounted: false,
+            details: None,
             stream: None,
             remainder: None,
             number: 0,
@@ -195,15 +204,27 @@ impl Feed {
     /// Waits for the next event, reconnecting and resuming as needed. Cancel-safe.
     pub async fn next(&mut self) -> FeedEvent {
         loop {
+            if let Some(event) = self.next_or_failure().await {
+                return event;
+            }
+        }
+    }
+
+    /// Like [`Self::next`], but returns `None` after each failure.
+    pub(crate) async fn next_or_failure(&mut self) -> Option<FeedEvent> {
+        loop {
             sleep_until(self.resumes_at).await;
             let received = match self.remainder.take() {
                 Some(remainder) => Ok(remainder),
                 None => self.next_message().await,
             };
             match received.and_then(|reply| self.process(reply)) {
-                Ok(Some(event)) => return event,
                 Ok(None) => {}
-                Err(status) => self.fail_over(status),
+                Ok(event) => return event,
+                Err(status) => {
+                    self.fail_over(status);
+                    return None;
+                }
             }
         }
     }
@@ -252,6 +273,8 @@ impl Feed {
                             shards: Vec::new(),
                             after: self.positions.iter().map(shard_position).collect(),
                             gateway: self.gateway.clone(),
+                            uncounted: self.is_uncounted,
+                            token_floors: self.details.is_some(),
                         };
                         let requests = requests(follow, self.applied.subscribe());
                         let mut revocations = RevocationsClient::new(self.client.nth(self.node));
@@ -279,7 +302,7 @@ impl Feed {
     }
 
     /// Converts a message to an event; `None` for a duplicate.
-    fn process(&mut self, reply: pb::WatchReply) -> Result<Option<FeedEvent>, Status> {
+    fn process(&mut self, mut reply: pb::WatchReply) -> Result<Option<FeedEvent>, Status> {
         if reply.number > 0 {
             if reply.number <= self.number {
                 return Ok(None);
@@ -288,6 +311,9 @@ impl Feed {
             if reply.number != self.number {
                 return Err(invalid_message("number"));
             }
+        }
+        if let Some(details) = &mut self.details {
+            details.take_from(&mut reply);
         }
         let shard = reply.shard;
         let at = self.positions.get(&reply.shard).copied();
@@ -377,7 +403,7 @@ impl Feed {
     }
 
     /// Closes the stream and schedules a connection to the next node.
-    fn fail_over(&mut self, status: Status) {
+    pub(crate) fn fail_over(&mut self, status: Status) {
         self.failures = self.failures.saturating_add(1);
         (self.stream, self.opening, self.remainder) = (None, None, None);
         if Reason::of(&status) == Some(Reason::InvalidRequest) {

@@ -30,8 +30,8 @@ pub enum AccountRecoveryProgress {
 }
 
 impl Client {
-    /// Says how long ago, at least, the user logged in. [`Self::start_recovery`] then fails with PROOF_INVALID if an
-    /// operator or the app's backend has since signed out all sessions. Set it on a clone, for one call.
+    /// Says how long ago, at least, the user logged in. [`Self::register`] and [`Self::start_recovery`] then fail with
+    /// PROOF_INVALID if an operator or the app's backend has since revoked the id. Set it on a clone, for one call.
     #[must_use]
     pub fn with_login_age(mut self, age: Duration) -> Self {
         self.login_age_ms = Some(u64::try_from(age.as_millis()).unwrap_or(u64::MAX));

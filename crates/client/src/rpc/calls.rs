@@ -57,7 +57,8 @@ impl Client {
             home_region: home_region.to_owned(),
         };
         let signers = [SigningContext { home_region, ..device.signing(Topic::Account(id.clone())) }];
-        let reply = self.signed(&signers, message, async |c, r| AccountClient::new(c).register(r).await).await?;
+        let call = self.with_metadata(async |c, r| AccountClient::new(c).register(r).await);
+        let reply = self.signed(&signers, message, call).await?;
         Ok((device.linked(id, &reply.session, reply.auth_epoch, &reply.home_region)?, reply))
     }
 

@@ -29,6 +29,26 @@ impl Client {
         Ok(self.call(pb::ListWebhooksRequest {}, call).await?.webhooks)
     }
 
+    /// Returns the events that were set aside because an endpoint keeps refusing them, oldest first.
+    pub async fn refused_events(&self, name: &str) -> Result<Vec<pb::RefusedEvent>, Error> {
+        let mut events = Vec::new();
+        let mut after = 0;
+        loop {
+            let message = pb::ListRefusedEventsRequest { name: name.to_owned(), after };
+            let page = self.call(message, async |c, r| EventsClient::new(c).list_refused_events(r).await).await?;
+            events.extend(page.events);
+            if page.next == 0 {
+                return Ok(events);
+            }
+            after = page.next;
+        }
+    }
+
+    /// Retries or drops refused events, and returns their number.
+    pub async fn resolve_refused_events(&self, request: pb::ResolveRefusedEventsRequest) -> Result<u64, Error> {
+        Ok(self.call(request, async |c, r| EventsClient::new(c).resolve_refused_events(r).await).await?.count)
+    }
+
     /// Sends an endpoint the retained events from this Unix time on. Undelivered events before it are skipped.
     pub async fn replay_webhook(&self, name: &str, since_wall_ms: u64) -> Result<(), Error> {
         let message = pb::ReplayWebhookRequest { name: name.to_owned(), since_wall_ms };

@@ -94,6 +94,21 @@ impl Operator<'_> {
         Ok(self.client.call(message, async |c, r| LifecycleClient::new(c).approve_recovery(r).await).await?.approved)
     }
 
+    /// Objects to a recovery on the owner's behalf. Returns false if it had completed, expired or been replaced.
+    pub async fn reject_recovery(&self, recovery: &AccountRecoveryId) -> Result<bool, Error> {
+        let (account, request_id) = self.ids();
+        let message = account::RejectRecoveryRequest { account, request_id, recovery: raw(recovery.as_bytes()) };
+        Ok(self.client.call(message, async |c, r| LifecycleClient::new(c).reject_recovery(r).await).await?.cancelled)
+    }
+
+    /// Keeps all earlier logins from registering or recovering the id, whether or not it has an account, and cancels a
+    /// pending recovery. The primary stays.
+    pub async fn revoke_access(&self, end_companions: bool) -> Result<account::RevokeAccessReply, Error> {
+        let (account, request_id) = self.ids();
+        let message = account::RevokeAccessRequest { account, request_id, end_companions };
+        self.client.call(message, async |c, r| LifecycleClient::new(c).revoke_access(r).await).await
+    }
+
     /// Deletes the account permanently.
     pub async fn delete_account(&self) -> Result<account::DeleteReply, Error> {
         let (account, request_id) = self.ids();

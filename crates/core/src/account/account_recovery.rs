@@ -12,9 +12,9 @@
 //! There is no waiting period after SignOutPrimary, and an approval by the primary or an operator ends it.
 //!
 //! **Invariant:** a primary is replaced without its key or an operator only after the full waiting period with no
-//! objection. A login whose reported age dates it before an operator's sign-out of all sessions starts no recovery
-//! (I27).
+//! objection (I27).
 
+use crate::account::access::Login;
 use crate::crypto::canonical::Canonical;
 use crate::crypto::request_hash::{TAG_ARGUMENTS, with_device};
 use crate::id::{AccountId, AccountRecoveryId, Digest, PublicKey, SessionId};
@@ -75,11 +75,10 @@ impl Account {
         self.account_recovery.as_deref().filter(|recovery| recovery.is_pending(now_ms))
     }
 
-    /// Whether a login that is `age_ms` old at `wall_ms` came before an operator signed out all sessions.
+    /// Whether a login that is `age_ms` old at `wall_ms` came before the latest revocation.
     pub(crate) fn has_revoked_login(&self, age_ms: u64, wall_ms: u64) -> bool {
         mutant!(let age_ms = if crate::mutants::revoked_login_recovers() { 0 } else { age_ms });
-        // A sign-out that a faulty clock has put in the future must not keep the owner out until then.
-        self.logins_revoked_wall_ms > 0 && age_ms > wall_ms.abs_diff(self.logins_revoked_wall_ms)
+        Login::new(age_ms, self.logins_revoked_wall_ms).is_revoked(wall_ms)
     }
 
     pub fn account_recovery_status(&self, device_key: &PublicKey, now_ms: u64) -> AccountRecoveryStatus<'_> {
@@ -123,7 +122,7 @@ pub enum AccountRecoveryStep {
     Start { device_key: PublicKey, device: Device, end_companions: bool, wait_ms: u64 },
     /// By the new key. `ends` must list [`AccountRecovery::sessions_to_end`] (I2).
     Complete { device_key: PublicKey, ends: Vec<SessionId> },
-    /// An objection, by a live session.
+    /// An objection, by a live session or, from cluster version 4, an operator.
     Cancel { recovery: AccountRecoveryId },
     /// Ends the waiting period. By the primary or an operator.
     Approve { recovery: AccountRecoveryId },

@@ -9,8 +9,9 @@
 use std::collections::BTreeMap;
 
 use crate::account::set_digest;
+use crate::crypto::canonical::sha256;
 use crate::handoff::Side;
-use crate::id::{AccountId, AccountRecoveryId, SessionId};
+use crate::id::{AccountId, AccountRecoveryId, Digest, SessionId};
 use crate::limits::EVENT_BATCH_MAX;
 use crate::model::{Account, Actor, Device, EndReason, Requester, Role, Session, SetChange};
 use crate::state_machine::state::{ReadError, Shard, View};
@@ -25,6 +26,8 @@ pub struct AccountEvent {
     pub sequence: u64,
     /// The account's `set_version` after a membership change; 0 for other events.
     pub set_version: u64,
+    /// The account's [generation](Account::generation); `None` before cluster version 4.
+    pub generation: Option<u64>,
     pub kind: EventKind,
 }
 
@@ -60,6 +63,8 @@ pub enum EventKind {
         companion: SessionId,
         owner: Side,
     },
+    AccountLocked(Actor),
+    AccountUnlocked(Actor),
 }
 
 /// What an event says about a session. It has no key, ticket or token.
@@ -173,7 +178,7 @@ pub type Webhooks = BTreeMap<String, WebhookProgress>;
 pub struct WebhookProgress {
     /// Rises by one with each write, so that a former sender cannot undo a replay.
     pub version: u64,
-    /// Every earlier event has been delivered. Only frontends read it.
+    /// Every earlier event has been delivered, or is [held](HeldEvent). Only frontends read it.
     pub cursor: Vec<u8>,
     /// The writer's wall clock.
     pub saved_wall_ms: u64,
@@ -181,4 +186,27 @@ pub struct WebhookProgress {
     pub oldest_wall_ms: u64,
     /// Why the latest failed delivery failed; empty once no event is waiting to be retried.
     pub error: String,
+    /// The default before cluster version 4.
+    pub held: HeldSummary,
+}
+
+/// What an endpoint's progress says about its [held events](HeldEvent).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HeldSummary {
+    /// The highest number that one has had.
+    pub last_number: u64,
+    /// How many of them the endpoint keeps refusing.
+    pub set_aside: u64,
+    /// The endpoint has answered that it is gone, so it gets nothing until an operator asks for a retry.
+    pub is_disabled: bool,
+}
+
+/// The number and the record of an undelivered event that an endpoint's cursor has passed. Only frontends read the
+/// record. In a command, an empty one removes the event.
+pub type HeldEvent = (u64, Vec<u8>);
+
+/// Stands for an endpoint in the keys of its held events.
+pub fn endpoint_digest(name: &str) -> Digest {
+    sha256(&[name.as_bytes()])
 }

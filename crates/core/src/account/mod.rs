@@ -1,5 +1,6 @@
 //! Account rules and records: permissions, activity, audit trail, events, account recovery and export.
 
+pub mod access;
 pub mod account_recovery;
 pub mod activity;
 pub mod audit;

@@ -73,12 +73,14 @@ pub enum Action {
     SignOutPrimary,
     /// Ends the waiting period of an account recovery.
     ApproveRecovery,
+    /// Voids earlier logins, and optionally ends all companions.
+    RevokeAccess,
     /// The cluster's own commands.
     Bookkeeping,
 }
 
 impl Action {
-    pub const ALL: [Self; 26] = [
+    pub const ALL: [Self; 27] = [
         Self::Unlink,
         Self::LinkReplacing,
         Self::UnlinkOthers,
@@ -104,6 +106,7 @@ impl Action {
         Self::Handoff,
         Self::SignOutPrimary,
         Self::ApproveRecovery,
+        Self::RevokeAccess,
         Self::Bookkeeping,
     ];
 
@@ -201,6 +204,9 @@ pub const TABLE: &[(Action, Target, [Rule; 7])] = {
         (A::SignOutPrimary,  T::Primary,   [LOGOUT,   Deny,       Deny,     Deny,     ADMIN,    NoProof, NoProof]),
         (A::SignOutPrimary,  T::Companion, [Deny,     Deny,       Deny,     OTHERS,   ADMIN,    NoProof, NoProof]),
         (A::SignOutPrimary,  T::Pinned,    [Deny,     Deny,       Deny,     OTHERS,   ADMIN,    NoProof, NoProof]),
+        (A::RevokeAccess,    T::Whole,     [Deny,     Deny,       Deny,     Deny,     Allow,    NoProof, NoProof]),
+        (A::RevokeAccess,    T::Companion, [Deny,     Deny,       Deny,     Deny,     ADMIN,    NoProof, NoProof]),
+        (A::RevokeAccess,    T::Pinned,    [Deny,     Deny,       Deny,     Deny,     ADMIN,    NoProof, NoProof]),
         (A::Link,            T::Whole,     [Deny,     Allow,      Allow,    Allow,    Deny,     Deny,    Deny]),
         (A::SetLimit,        T::Whole,     [Deny,     Deny,       Deny,     Allow,    Allow,    NoProof, NoProof]),
         (A::Lock,            T::Whole,     [Deny,     Deny,       Deny,     Deny,     Allow,    NoProof, NoProof]),
@@ -235,7 +241,7 @@ pub const TABLE: &[(Action, Target, [Rule; 7])] = {
         (A::RecoverAccount,  T::Primary,   [Deny,     Deny,       Deny,     Deny,     Deny,     HANDOVER, Deny]),
         (A::RecoverAccount,  T::Companion, [Deny,     Deny,       Deny,     Deny,     Deny,     HANDOVER, Deny]),
         (A::RecoverAccount,  T::Pinned,    [Deny,     Deny,       Deny,     Deny,     Deny,     HANDOVER, Deny]),
-        (A::ObjectToRecovery, T::Whole,    [Deny,     Allow,      Allow,    Allow,    Deny,     NoProof, NoProof]),
+        (A::ObjectToRecovery, T::Whole,    [Deny,     Allow,      Allow,    Allow,    Allow,    NoProof, NoProof]),
         (A::ApproveRecovery, T::Whole,     [Deny,     Deny,       Deny,     Allow,    Allow,    NoProof, NoProof]),
         // Only the handoff's source or companion may end it.
         (A::Handoff,         T::Whole,     [Deny,     Allow,      Allow,    Allow,    Deny,     NoProof, NoProof]),

@@ -42,6 +42,11 @@ pub fn first_epoch(set_version: u64) -> u64 {
 }
 
 impl Account {
+    /// Tells apart the accounts of a reused id. It is 0 for the first, and greater for each later one.
+    pub fn generation(&self) -> u64 {
+        self.claim.deleted_version().unwrap_or(0)
+    }
+
     /// The key of a typed code in this account's index. An entry can outlive the account that it was made for.
     pub fn code_index_digest(&self, lookup: Digest) -> Digest {
         match self.claim.deleted_version() {

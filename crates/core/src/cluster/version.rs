@@ -4,7 +4,7 @@
 //! operator raises the version after upgrading every node (docs/how-to/upgrade.md).
 //!
 //! Versions 1 to 3 are closed, because releases have shipped them. A new format gets a constant of its own with the
-//! value 4, and the first one also raises [`ClusterVersion::LATEST`].
+//! value 4.
 //!
 //! **Invariant:** the cluster version never falls, and rises only if every member supports the new one (I25).
 
@@ -50,8 +50,12 @@ impl ClusterVersion {
     pub const DEFERRED_SETTLEMENT: Self = Self(3);
     /// Adds the frames with which any node reads the snapshots of a per-shard backup.
     pub const PER_SHARD_BACKUPS: Self = Self(3);
+    /// Adds revocations of logins that outlive their account, token floors, and the generation and locks in events.
+    pub const ACCESS_REVOCATION: Self = Self(4);
+    /// Stores a webhook endpoint's undelivered events apart from its cursor.
+    pub const HELD_EVENTS: Self = Self(4);
     /// The highest version that this build supports.
-    pub const LATEST: Self = Self(3);
+    pub const LATEST: Self = Self(4);
 }
 
 impl Default for ClusterVersion {

@@ -108,6 +108,9 @@ pub fn of_command(command: &Command, reference: Option<&[u8]>) -> Option<(&'stat
         | Command::MoveHome { .. }
         | Command::Move(_)
         | Command::Transfer(_)
+        | Command::HoldEvents { .. }
+        | Command::RevokeUnclaimed { .. }
+        | Command::RevokeAccess { .. }
         | Command::SaveWebhook { .. }
         | Command::Lift { .. } => return None,
     })

@@ -31,6 +31,8 @@ pub enum Repair {
     Publish(Vec<SessionId>),
     /// Restores a lost session. The frontend has verified its token and proof.
     Readmit(Box<LostSession>),
+    /// Publishes a [token floor](crate::account::access::TokenFloor) for an account that may have been lost whole.
+    RequireRenewal(AccountId),
 }
 
 /// A session as described by its token.

@@ -93,7 +93,7 @@ pub fn resolve_staged(
         }
         DirectoryState::Home { home_epoch: at } if at < home_epoch => None,
         DirectoryState::Home { .. } | DirectoryState::Deleted => Some(MoveStep::DiscardStaged { account, home_epoch }),
-        DirectoryState::Claimed | DirectoryState::Lost => None,
+        DirectoryState::Unclaimed | DirectoryState::Claimed | DirectoryState::Lost => None,
     }
 }
 

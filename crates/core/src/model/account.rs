@@ -40,7 +40,7 @@ pub struct Account {
     pub account_recovery: Option<Box<AccountRecovery>>,
     /// SignOutPrimary has left the account without a primary, so an account recovery does not wait.
     pub awaits_primary: bool,
-    /// The leader's wall clock when an operator last used SignOutPrimary to end all sessions; 0 if never.
+    /// The leader's wall clock at the id's latest [revocation](crate::account::access); 0 if there was none.
     pub logins_revoked_wall_ms: u64,
 }
 
@@ -77,6 +77,8 @@ pub struct DirectoryEntry {
     pub claim: ClaimId,
     pub home: RegionIndex,
     pub state: DirectoryState,
+    /// The leader's wall clock at the last revocation before the id was claimed; 0 if there was none.
+    pub logins_revoked_wall_ms: u64,
 }
 
 /// Progress of a registration.
@@ -91,6 +93,8 @@ pub enum DirectoryState {
     /// A disaster recovery gave up the account's shard. The id stays reserved; only an import can bring the account
     /// back.
     Lost,
+    /// The entry holds only a revocation, and its claim and home region mean nothing. Queries do not return it.
+    Unclaimed,
 }
 
 /// One non-membership change of an account.

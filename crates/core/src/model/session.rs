@@ -1,5 +1,6 @@
 //! Sessions, and the records that remain when they end.
 
+use crate::account::access::TokenFloor;
 use crate::id::{Digest, PublicKey, RegionIndex, RequestId, SessionId, TicketId};
 use crate::limits;
 
@@ -176,11 +177,12 @@ pub struct RevocationBatch {
     /// Status-list indexes of sessions that ended after migrating away from this shard.
     pub status_indexes: Vec<u64>,
     pub notices: Vec<SuspensionNotice>,
+    pub token_floors: Vec<TokenFloor>,
 }
 
 impl RevocationBatch {
     pub fn count(&self) -> usize {
-        self.sessions.len() + self.status_indexes.len() + self.notices.len()
+        self.sessions.len() + self.status_indexes.len() + self.notices.len() + self.token_floors.len()
     }
 }
 

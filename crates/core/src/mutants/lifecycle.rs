@@ -22,3 +22,13 @@ pub(crate) fn reregistration_reuses_seq() -> bool {
 pub(crate) fn revoked_login_recovers() -> bool {
     mutants::is("revoked-login-recovers")
 }
+
+/// A revocation of access leaves the pending recovery alone.
+pub(crate) fn recovery_survives_revocation() -> bool {
+    mutants::is("recovery-survives-revocation")
+}
+
+/// The revocation of an id's logins is deleted with its account.
+pub(crate) fn deletion_forgets_revocation() -> bool {
+    mutants::is("deletion-forgets-revocation")
+}

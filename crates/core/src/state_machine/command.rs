@@ -1,8 +1,9 @@
 //! Inputs of the state machine: log entries and their commands.
 
+use crate::account::access::Login;
 use crate::account::account_recovery::AccountRecoveryStep;
 use crate::account::bundle::Bundle;
-use crate::account::event_log::WebhookProgress;
+use crate::account::event_log::{HeldEvent, WebhookProgress};
 use crate::account::suspension::SignedUnlink;
 use crate::cluster::registry::RegistryStep;
 use crate::code::{CodeLookup, MatchNumber};
@@ -36,6 +37,8 @@ pub struct Entry {
     /// How long the entry's [events](crate::account::event_log) are kept. With 0 it has none, as before cluster
     /// version 3.
     pub event_retention_ms: u64,
+    /// Whether the commands of earlier cluster versions follow the rules of [`crate::account::access`].
+    pub is_version_4: bool,
     /// The commands, in order; at most [`crate::limits::ENTRY_COMMANDS_MAX`].
     pub commands: Vec<Invocation>,
 }
@@ -97,7 +100,14 @@ pub enum Command {
     /// Directory shard: records that the account exists in its home region.
     ConfirmClaim { account: AccountId, claim: ClaimId, home_epoch: u64 },
     /// Creates the account and its primary session.
-    Register { account: AccountId, claim: ClaimId, home: RegionIndex, device_key: PublicKey, device: Device },
+    Register {
+        account: AccountId,
+        claim: ClaimId,
+        home: RegionIndex,
+        device_key: PublicKey,
+        device: Device,
+        login: Login,
+    },
     /// Changes the companion limit.
     SetLimit { account: AccountId, limit: u32 },
     /// Opens a ticket. The leader sets `key` to the ticket key from which the refs, code and watch secret are derived;
@@ -216,6 +226,13 @@ pub enum Command {
     SignOutPrimary { account: AccountId, end_companions: bool, set_version: u64 },
     /// Metadata shard: stores an endpoint's progress, if its version follows the stored one.
     SaveWebhook { name: String, progress: WebhookProgress },
+    /// Like SaveWebhook, and also adds, replaces or removes held events.
+    HoldEvents { name: String, progress: WebhookProgress, events: Vec<HeldEvent> },
+    /// Operator: voids the id's earlier logins and cancels its recovery. With `end_companions`, it also ends those of
+    /// `set_version` and raises `auth_epoch`. The id needs no account, but this region must be its home.
+    RevokeAccess { account: AccountId, end_companions: bool, set_version: u64 },
+    /// Directory shard: voids the earlier logins of an id, or returns its entry if it has been claimed.
+    RevokeUnclaimed { account: AccountId },
 }
 
 /// Why an approved ticket must not be linked.

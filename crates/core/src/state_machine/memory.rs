@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use crate::account::event_log::EventBatch;
+use crate::account::event_log::{EventBatch, HeldEvent};
 use crate::account::suspension::Suspension;
 use crate::id::{AccountId, Digest, PublicKey, SessionId, TicketId};
 use crate::model::{Account, Deletion, RevocationBatch, Stub, TicketOutcome, Tombstone};
@@ -144,6 +144,16 @@ impl View for Memory {
     fn events(&self, after: u64, limit: usize) -> Result<Vec<EventBatch>, ReadError> {
         let range = (Bound::Excluded(Key::Events(after)), Bound::Included(Key::Events(u64::MAX)));
         Ok(self.records.range(range).filter_map(|(_, it)| record!(Events, Some(it))).take(limit).cloned().collect())
+    }
+
+    fn held_events(&self, endpoint: Digest, after: u64, limit: usize) -> Result<Vec<HeldEvent>, ReadError> {
+        let range =
+            (Bound::Excluded(Key::HeldEvent(endpoint, after)), Bound::Included(Key::HeldEvent(endpoint, u64::MAX)));
+        let all = self.records.range(range).filter_map(|pair| match pair {
+            (Key::HeldEvent(_, number), Record::HeldEvent(event)) => Some((*number, event.clone())),
+            _ => None,
+        });
+        Ok(all.take(limit).collect())
     }
 
     fn suspensions(

@@ -8,7 +8,9 @@
 use self::Retry::{Idempotent, StoredReply};
 use self::Scope::{Account, Home, Shard, Ticket};
 use self::Urgency::{Heartbeat, Routine, SignOut, Urgent};
+use crate::account::access::Login;
 use crate::account::account_recovery::AccountRecoveryStep;
+use crate::account::event_log::HeldSummary;
 use crate::account::permissions::Action as A;
 use crate::account::suspension::SignedUnlink;
 use crate::cluster::registry::RegistryStep;
@@ -104,7 +106,7 @@ pub enum Urgency {
     Urgent,
     /// Like `Urgent`, and admission control queues it ahead of other writes.
     SignOut,
-    /// Never refused for lack of disk space. It adds no records. Without it, healthy devices would be reported as
+    /// Never refused for lack of disk space. It adds few records. Without it, healthy devices would be reported as
     /// stalled, and webhooks sent again.
     Heartbeat,
 }
@@ -123,11 +125,18 @@ impl Command {
                 row(Account(account), Idempotent, A::Bookkeeping, S::None, version_of(claim), Routine, BASE),
             Self::MarkDeleted { account, .. } =>
                 row(Account(account), Idempotent, A::Bookkeeping, S::None, V::INITIAL, Urgent, BASE),
+            // A repeat only voids the logins since the first attempt too.
+            Self::RevokeUnclaimed { account } =>
+                row(Account(account), Idempotent, A::Bookkeeping, S::None, V::ACCESS_REVOCATION, Urgent, BASE),
 
             // Accounts and their sessions.
-            Self::Register { account, claim, device_key, .. } =>
-                row(Home(account), StoredReply, A::Begin, S::NewKey(device_key), version_of(claim), Routine, BASE)
-                    .with_p256_key(is_p256(device_key)),
+            Self::Register { account, claim, device_key, login, .. } => {
+                let version = if *login == Login::default() { version_of(claim) } else { V::ACCESS_REVOCATION };
+                row(Home(account), StoredReply, A::Begin, S::NewKey(device_key), version, Routine, BASE)
+                    .with_p256_key(is_p256(device_key))
+            }
+            Self::RevokeAccess { account, .. } =>
+                row(Home(account), StoredReply, A::RevokeAccess, S::None, V::ACCESS_REVOCATION, SignOut, BASE),
             Self::SetLimit { account, .. } =>
                 row(Home(account), StoredReply, A::SetLimit, S::Session(account), V::INITIAL, Routine, BASE),
             Self::Unlink { account, session } => {
@@ -233,8 +242,14 @@ impl Command {
                 row(scope_of_reports(reports), Idempotent, A::Bookkeeping, S::None, V::HANDOFFS, Heartbeat, weight)
             }
 
-            Self::SaveWebhook { progress, .. } =>
-                row(Shard, Idempotent, A::Bookkeeping, S::None, V::EVENTS, Heartbeat, BASE + progress.cursor.len()),
+            Self::SaveWebhook { progress, .. } => {
+                let version = if progress.held == HeldSummary::default() { V::EVENTS } else { V::HELD_EVENTS };
+                row(Shard, Idempotent, A::Bookkeeping, S::None, version, Heartbeat, BASE + progress.cursor.len())
+            }
+            Self::HoldEvents { progress, events, .. } => {
+                let weight = BASE + progress.cursor.len() + events.iter().map(|it| 24 + it.1.len()).sum::<usize>();
+                row(Shard, Idempotent, A::Bookkeeping, S::None, V::HELD_EVENTS, Heartbeat, weight)
+            }
 
             Self::AccountRecovery { account, step } => of_account_recovery(account, step),
             Self::Handoff { account, step, .. } => of_handoff(account, step),
@@ -422,6 +437,8 @@ fn of_repair(repair: &Repair) -> Properties<'_> {
     match repair {
         Repair::Record(_) | Repair::Revoke { .. } | Repair::Publish(_) =>
             row(Shard, Idempotent, A::Bookkeeping, Signer::None, V::INITIAL, Routine, BASE),
+        Repair::RequireRenewal(_) =>
+            row(Shard, Idempotent, A::Bookkeeping, Signer::None, V::ACCESS_REVOCATION, Urgent, BASE),
         Repair::Readmit(lost) =>
             row(Home(&lost.account), Idempotent, A::Bookkeeping, Signer::None, V::INITIAL, Routine, BASE)
                 .with_p256_key(is_p256(&lost.device_key)),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::account::bundle::{ExportPage, export_page};
-use crate::account::event_log::{self, EventPage, EventsFrom, Webhooks};
+use crate::account::event_log::{self, EventPage, EventsFrom, HeldEvent, Webhooks};
 use crate::account::listing::{self, AccountPage, Selection};
 use crate::account::suspension::Suspension;
 use crate::cluster::registry::Registry;
@@ -15,12 +15,13 @@ use crate::crypto::ticket_keys::TicketKeys;
 use crate::handoff::query::{HandoffsAnswer, Selector};
 use crate::id::{AccountId, Digest, PublicKey, RegionKeyId, RequestId, SessionId, ShardId, Signature, Slot, TicketId};
 use crate::limits::{
-    ACCOUNTS_SCANNED_MAX, REF_WINDOW_FIRST_MS, REF_WINDOW_MS, REVOCATIONS_SEEN_MAX, SESSIONS_PER_QUERY_MAX,
+    ACCOUNTS_SCANNED_MAX, HELD_EVENTS_PAGE_MAX, REF_WINDOW_FIRST_MS, REF_WINDOW_MS, REVOCATIONS_SEEN_MAX,
+    SESSIONS_PER_QUERY_MAX,
 };
 use crate::migration::account::redirect_for;
 use crate::model::{
-    Account, Deletion, DirectoryEntry, Method, Redirect, Requester, RevocationBatch, SetChange, SharedSession, Stub,
-    Ticket, TicketOutcome, Tombstone,
+    Account, Deletion, DirectoryEntry, DirectoryState, Method, Redirect, Requester, RevocationBatch, SetChange,
+    SharedSession, Stub, Ticket, TicketOutcome, Tombstone,
 };
 use crate::reconcile::{ClientView, Verdict, compare};
 use crate::state_machine::state::{Key, ReadError, Record, Shard, View, changes, record};
@@ -65,7 +66,10 @@ pub fn answer(view: &dyn View, keys: &TicketKeys, now_ms: u64, query: &Query) ->
             Some(Record::Ticket(ticket)) => Some(Box::new(ticket_answer(ticket, keys, now_ms))),
             _ => None,
         }),
-        Query::Directory(id) => Answer::Directory(record!(Directory, view.get(&Key::Directory(id.clone()))?)),
+        Query::Directory(id) => {
+            let entry = record!(Directory, view.get(&Key::Directory(id.clone()))?);
+            Answer::Directory(entry.filter(|entry| entry.state != DirectoryState::Unclaimed))
+        }
         Query::Outcome(id, ticket) => Answer::Outcome(match view.get(&Key::Outcome(id.clone(), *ticket))? {
             Some(Record::Outcome(outcome)) => Some(outcome),
             _ => record!(Ticket, view.get(&Key::Ticket(*ticket))?).and_then(|ticket| ticket.outcome_at(id)),
@@ -85,6 +89,9 @@ pub fn answer(view: &dyn View, keys: &TicketKeys, now_ms: u64, query: &Query) ->
         Query::Revoked(after) => revocations_after(view, *after)?,
         Query::Events(from) => Answer::Events(event_log::page(view, &shard, *from)?),
         Query::Webhooks => Answer::Webhooks(record!(Webhooks, view.get(&Key::Webhooks)?).unwrap_or_default()),
+        Query::HeldEvents(name, after) => {
+            Answer::HeldEvents(view.held_events(event_log::endpoint_digest(name), *after, HELD_EVENTS_PAGE_MAX)?)
+        }
         Query::Registry => Answer::Registry(record!(Registry, view.get(&Key::Registry)?).unwrap_or_default()),
         Query::FindSessions(after, sessions) => {
             let accounts = view.accounts(after.as_ref(), ACCOUNTS_SCANNED_MAX)?;
@@ -266,6 +273,8 @@ pub enum Query {
     Events(EventsFrom),
     /// Needs cluster version 3.
     Webhooks,
+    /// A page of an endpoint's held events, after this number. Needs cluster version 4.
+    HeldEvents(String, u64),
     Registry,
     /// Searches one page of accounts, starting after the given id, for these live sessions.
     FindSessions(Option<AccountId>, Vec<SessionId>),
@@ -367,6 +376,7 @@ pub enum Answer {
     },
     Events(EventPage),
     Webhooks(Webhooks),
+    HeldEvents(Vec<HeldEvent>),
     /// The node registry. Only the metadata shard has it.
     Registry(Registry),
     /// The live sessions found, and the last account scanned; `last` is `None` when no accounts remain.

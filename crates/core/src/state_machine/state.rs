@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::account::event_log::{EventBatch, EventPosition, Webhooks};
+use crate::account::event_log::{EventBatch, EventPosition, HeldEvent, Webhooks};
 use crate::account::suspension::Suspension;
 use crate::cluster::registry::Registry;
 use crate::cluster::shard_map::ShardMap;
@@ -50,6 +50,8 @@ pub enum Key {
     Stub(AccountId, SessionId),
     /// The record of an account's deletion.
     Deleted(AccountId),
+    /// The wall-clock time of the latest revocation of an id that has no account.
+    LoginsRevoked(AccountId),
     /// The account's pairing codes, until they expire.
     Codes(AccountId),
     /// The ticket of the account's code with this lookup digest. An account migration leaves these behind, because
@@ -77,6 +79,8 @@ pub enum Key {
     Events(u64),
     /// Metadata shard only: the progress of the webhook endpoints.
     Webhooks,
+    /// Metadata shard only: an undelivered event, by its endpoint's digest and its number.
+    HeldEvent(Digest, u64),
     /// The latest known shard map, in the metadata shard and in every shard that has gained or lost slots.
     Map,
 }
@@ -102,6 +106,8 @@ impl Key {
             | Self::Timer(..)
             | Self::Outbox(_)
             | Self::Deleted(_)
+            | Self::LoginsRevoked(_)
+            | Self::HeldEvent(..)
             | Self::CodeIndex(..)
             | Self::RegionKeys
             | Self::Revoked(_)
@@ -257,6 +263,8 @@ pub enum Record {
     EventSequence(u64),
     Events(EventBatch),
     Webhooks(Webhooks),
+    HeldEvent(Vec<u8>),
+    LoginsRevoked(u64),
     Map(Box<ShardMap>),
 }
 
@@ -357,6 +365,12 @@ pub trait View {
     /// Up to `limit` batches of events after the one numbered `after`, in order.
     fn events(&self, after: u64, limit: usize) -> Result<Vec<EventBatch>, ReadError>;
 
+    /// Up to `limit` of an endpoint's held events after the one numbered `after`, in order.
+    /// The default is for a store from before cluster version 4.
+    fn held_events(&self, _endpoint: Digest, _after: u64, _limit: usize) -> Result<Vec<HeldEvent>, ReadError> {
+        Ok(Vec::new())
+    }
+
     /// The suspensions of up to `limit` accounts in id order, starting after `after`.
     fn suspensions(
         &self,
@@ -446,6 +460,7 @@ impl Key {
             Self::Ticket(ticket) | Self::TicketReply(ticket, _) => Some(ticket.slot()),
             Self::Directory(account)
             | Self::Deleted(account)
+            | Self::LoginsRevoked(account)
             | Self::CodeIndex(account, _)
             | Self::StagedPayload(account)
             | Self::Moved(account)

@@ -216,18 +216,18 @@ impl AccountRecoveryService {
     }
 }
 
-fn login_age_ms(metadata: &MetadataMap) -> Result<Option<u64>, Failure> {
+pub(super) fn login_age_ms(metadata: &MetadataMap) -> Result<Option<u64>, Failure> {
     let Some(value) = metadata.get(LOGIN_AGE_METADATA) else { return Ok(None) };
     let age_ms = value.to_str().ok().and_then(|text| text.trim().parse().ok());
     age_ms.map(Some).ok_or_else(|| invalid(LOGIN_AGE_METADATA).expecting("a whole number of ms, such as 2000"))
 }
 
 /// Returns the error that the public gateway gives for an old JWT, so that clients ask for a new login.
-fn explain_old_login(failure: Failure) -> Failure {
+pub(super) fn explain_old_login(failure: Failure) -> Failure {
     if !failure.is_invalid("login") {
         return failure;
     }
-    let why = "the login is from before the account was signed out everywhere; sign in again";
+    let why = "the login is from before the user's access was revoked; sign in again with `max_age=0`";
     Failure::new(Reason::ProofInvalid).with("credential", "owner_token").with(WHY, why)
 }
 

@@ -1,4 +1,5 @@
-//! The `kindred.account.v1.Lifecycle` service: the primary signs out, or approves its successor.
+//! The `kindred.account.v1.Lifecycle` service: the primary signs out or approves its successor, and an operator takes
+//! access away.
 
 use std::sync::Arc;
 
@@ -14,6 +15,7 @@ use kindred_wire::status::{Failure, WHY};
 use tonic::{Request, Response, Status};
 
 use super::account_recovery::recovery_id;
+use super::revoke::Revoker;
 use crate::health::counting::sessions::SessionCall;
 use crate::health::monitor::Monitor;
 use crate::linking::incident::{Confirmation, Incidents};
@@ -30,6 +32,7 @@ pub(crate) struct LifecycleService {
     accounts: Arc<AccountRouter>,
     monitor: Arc<Monitor>,
     incidents: Incidents,
+    revoker: Revoker,
 }
 
 #[tonic::async_trait]
@@ -52,6 +55,29 @@ impl pb::lifecycle_server::Lifecycle for LifecycleService {
         let (_, extensions, request) = request.into_parts();
         reply(self.approve(&extensions, request).await)
     }
+
+    async fn reject_recovery(
+        &self,
+        request: Request<pb::RejectRecoveryRequest>,
+    ) -> Result<Response<pb::RejectRecoveryReply>, Status> {
+        let (_, extensions, request) = request.into_parts();
+        let principal = RequestPrincipal::from_request(&extensions, None, &request.account, &request.request_id)?;
+        let step = AccountRecoveryStep::Cancel { recovery: recovery_id(&request.recovery)? };
+        self.versions.require(ClusterVersion::ACCESS_REVOCATION, "rejecting an account recovery").await?;
+        let command = Command::AccountRecovery { account: principal.account().clone(), step };
+        let (outcome, _) = self.accounts.submit(principal.account(), "", principal.submission(command)).await?;
+        Ok(Response::new(pb::RejectRecoveryReply { cancelled: matches!(outcome, Outcome::AccountRecovery(Some(_))) }))
+    }
+
+    async fn revoke_access(
+        &self,
+        request: Request<pb::RevokeAccessRequest>,
+    ) -> Result<Response<pb::RevokeAccessReply>, Status> {
+        let (_, extensions, request) = request.into_parts();
+        let principal = RequestPrincipal::from_request(&extensions, None, &request.account, &request.request_id)?;
+        self.versions.require(ClusterVersion::ACCESS_REVOCATION, "revoking access").await?;
+        Ok(Response::new(self.revoker.revoke(&principal, request.end_companions).await?))
+    }
 }
 
 impl LifecycleService {
@@ -62,6 +88,7 @@ impl LifecycleService {
             accounts: shared.accounts.clone(),
             monitor: shared.monitor.clone(),
             incidents: Incidents::new(shared),
+            revoker: Revoker::new(shared),
         }
     }
 

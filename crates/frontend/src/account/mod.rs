@@ -4,6 +4,7 @@ pub(crate) mod account_recovery;
 pub(crate) mod lifecycle;
 pub(crate) mod manage;
 mod register;
+mod revoke;
 
 use std::sync::Arc;
 
@@ -16,6 +17,7 @@ use kindred_wire::shards::ReadResult;
 use kindred_wire::status::Failure;
 use tonic::{Request, Response, Status};
 
+use self::account_recovery::{explain_old_login, login_age_ms};
 use self::manage::AccountManager;
 use self::register::Registrar;
 use crate::linking::incident::Confirmation;
@@ -50,7 +52,8 @@ impl pb::account_server::Account for AccountService {
     }
 
     async fn register(&self, request: Request<pb::RegisterRequest>) -> Result<Response<pb::RegisterReply>, Status> {
-        reply(self.registrar.register(request.into_inner()).await)
+        let login_age_ms = login_age_ms(request.metadata())?.unwrap_or(0);
+        reply(self.registrar.register(request.into_inner(), login_age_ms).await.map_err(explain_old_login))
     }
 
     async fn get_account(

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use kindred_core::account::access::Login;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::crypto::canonical::{Canonical, DeviceProof};
 use kindred_core::crypto::request_hash::{METHOD_REGISTER, register};
 use kindred_core::id::{AccountId, ClaimId, PublicKey, RegionIndex, RequestId};
-use kindred_core::model::DirectoryState;
+use kindred_core::model::{DirectoryEntry, DirectoryState};
 use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::outcome::Outcome;
 use kindred_core::state_machine::query::{Answer, Query};
@@ -45,7 +46,11 @@ impl Registrar {
 
     /// Claims the account id at the directory shard, then registers the account in its home region. A retry with the
     /// same request id and key derives the same claim, so it resumes an interrupted attempt.
-    pub(super) async fn register(&self, request: pb::RegisterRequest) -> NonceResult<pb::RegisterReply> {
+    pub(super) async fn register(
+        &self,
+        request: pb::RegisterRequest,
+        login_age_ms: u64,
+    ) -> NonceResult<pb::RegisterReply> {
         let (proof, key) = convert::decode_proof(request.proof)?;
         let account = convert::account_id(&request.account, "account")?;
         let device_key = convert::device_key(&request.device_key, "device_key")?;
@@ -74,14 +79,25 @@ impl Registrar {
                 _ => return Err(refusal),
             }
         }
-        let (claim, home) = match self.claim_if_fresh(&account, claim, home, &proof).await {
-            Err(exists) if exists.reason == Reason::AccountExists => {
-                Box::pin(self.reusable_claim(&account, &device_key, &proof)).await?
-            }
-            claimed => (claim, claimed?),
-        };
+        let started = tokio::time::Instant::now();
+        let DirectoryEntry { claim, home, logins_revoked_wall_ms, .. } =
+            match self.claim_if_fresh(&account, claim, home, &proof).await {
+                Err(exists) if exists.reason == Reason::AccountExists => {
+                    Box::pin(self.reusable_claim(&account, &device_key, &proof)).await?
+                }
+                claimed => claimed?,
+            };
 
-        let command = Command::Register { account: account.clone(), claim, home, device_key, device };
+        // A first registration must not depend on the metadata shard, which confirms an earlier cluster version.
+        let may_be_revoked = logins_revoked_wall_ms > 0 || claim.deleted_version().is_some();
+        let checks_login = login_age_ms > 0
+            && match may_be_revoked {
+                true => self.versions.has_reached(ClusterVersion::ACCESS_REVOCATION).await?,
+                false => self.router.shards().cluster_version() >= ClusterVersion::ACCESS_REVOCATION,
+            };
+        let age_ms = login_age_ms.saturating_add(u64::try_from(started.elapsed().as_millis()).unwrap_or(0));
+        let login = Login::new(if checks_login { age_ms } else { 0 }, logins_revoked_wall_ms);
+        let command = Command::Register { account: account.clone(), claim, home, device_key, device, login };
         let submission = SignedRequest { proof, key }.submission(command);
         // The claim is committed, so later failures must not report that the request had no effect.
         let unknown = |_| Failure::new(Reason::OutcomeUnknown);
@@ -105,19 +121,19 @@ impl Registrar {
         Ok((reply, committed.nonce))
     }
 
-    /// Claims the account id and returns its home region. Claims nothing if the proof's nonce is stale, as in a replay.
-    /// If an earlier attempt already made this claim, returns that claim's home region even with a stale nonce.
+    /// Claims the account id and returns its entry. Claims nothing if the proof's nonce is stale, as in a replay.
+    /// If an earlier attempt already made this claim, returns that claim's entry even with a stale nonce.
     async fn claim_if_fresh(
         &self,
         account: &AccountId,
         claim: ClaimId,
         home: RegionIndex,
         proof: &DeviceProof,
-    ) -> Result<RegionIndex, Failure> {
+    ) -> Result<DirectoryEntry, Failure> {
         match self.proofs.check_nonce(self.router.account_shard(home, account)?, &proof.nonce).await {
             Ok(_) => self.accounts.claim(account, claim, home, proof.request).await,
             Err(stale) if stale.reason == Reason::NonceStale => match self.accounts.directory_entry(account).await {
-                Ok(entry) if entry.claim == claim => Ok(entry.home),
+                Ok(entry) if entry.claim == claim => Ok(entry),
                 Ok(_) => Err(Failure::new(Reason::AccountExists)),
                 Err(missing) if missing.reason == Reason::AccountNotFound => Err(stale),
                 Err(failure) => Err(failure),
@@ -135,7 +151,7 @@ impl Registrar {
         account: &AccountId,
         device_key: &PublicKey,
         proof: &DeviceProof,
-    ) -> Result<(ClaimId, RegionIndex), Failure> {
+    ) -> Result<DirectoryEntry, Failure> {
         let entry = self.accounts.directory_entry(account).await?;
         let exists = || Failure::new(Reason::AccountExists);
         match entry.state {
@@ -143,27 +159,30 @@ impl Registrar {
             DirectoryState::Lost => {
                 return Err(exists().with(WHY, "a disaster recovery lost the account; an operator must import it"));
             }
-            DirectoryState::Claimed | DirectoryState::Home { .. } | DirectoryState::Deleted => {}
+            DirectoryState::Unclaimed
+            | DirectoryState::Claimed
+            | DirectoryState::Home { .. }
+            | DirectoryState::Deleted => {}
         }
         let hint = self.router.region_name(entry.home);
         let query = Query::Account(account.clone());
         let (home, read) = self.accounts.query(account, &hint, query, Consistency::Linearizable).await?;
         match read.answer {
             Answer::Account(Some(found)) if found.sessions.iter().any(|s| s.device_key == *device_key) => {
-                Ok((found.claim, home))
+                Ok(DirectoryEntry { claim: found.claim, home, ..entry })
             }
             Answer::Account(Some(found)) if found.awaits_primary => {
                 let why = "the account has no primary; start an account recovery, which completes without a wait";
                 Err(exists().with(WHY, why))
             }
             Answer::Account(Some(_)) => Err(exists()),
-            Answer::Account(None) => Ok((entry.claim, entry.home)),
+            Answer::Account(None) => Ok(entry),
             Answer::Deleted(_) if !self.reuses_deleted_ids => Err(reserved_id()),
             Answer::Deleted(deletion) => {
                 self.versions.require(ClusterVersion::ACCOUNT_LIFECYCLE, "registering a deleted id").await?;
                 self.proofs.check_nonce(read.shard, &proof.nonce).await?;
                 let claim = ClaimId::after_deletion(deletion.set_version);
-                Ok((claim, self.accounts.claim(account, claim, home, proof.request).await?))
+                self.accounts.claim(account, claim, home, proof.request).await
             }
             _ => Err(unexpected()),
         }

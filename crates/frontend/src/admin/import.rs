@@ -57,7 +57,7 @@ impl Importer {
         }
         let account = bundle.account.id.clone();
         let claim = bundle.claim(&request, home);
-        let (claim, home) = self.claim_for_import(&account, claim, home, request).await?;
+        let (claim, home) = self.claim_for_import(&account, claim, home, request, operator).await?;
         let command = Command::Install { bundle: Box::new(bundle), claim, home };
         let committed = self
             .router
@@ -82,6 +82,7 @@ impl Importer {
         claim: ClaimId,
         home: RegionIndex,
         request: RequestId,
+        operator: &str,
     ) -> Result<(ClaimId, RegionIndex), Failure> {
         match self.accounts.claim(account, claim, home, request).await {
             Err(exists) if exists.reason == Reason::AccountExists => {
@@ -92,7 +93,15 @@ impl Importer {
                     Err(exists.with(WHY, NEVER_OVERWRITES))
                 }
             }
-            claimed => Ok((claim, claimed?)),
+            // The id was revoked before it had a home region, from which the account will take the revocation.
+            Ok(entry) if entry.state == DirectoryState::Claimed && entry.logins_revoked_wall_ms > 0 => {
+                let command = Command::RevokeAccess { account: account.clone(), end_companions: false, set_version: 0 };
+                let submission = operator_submission(self.router.random_request_id(), operator, command);
+                let revoked = self.router.submit(self.router.account_shard(entry.home, account)?, submission).await;
+                revoked.ok().and_then(|it| it.reply.ok()).ok_or_else(|| Failure::new(Reason::OutcomeUnknown))?;
+                Ok((claim, entry.home))
+            }
+            claimed => Ok((claim, claimed?.home)),
         }
     }
 

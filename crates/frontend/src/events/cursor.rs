@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use kindred_core::account::event_log::{EventPage, EventPosition, EventsFrom};
+use kindred_core::account::event_log::{EventPage, EventPosition, EventsFrom, WebhookProgress};
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::disaster_recovery::incarnation;
 use kindred_core::id::ShardId;
@@ -32,10 +32,13 @@ pub(super) struct Cursor {
     since_ms: u64,
     /// The number of the last batch read, by shard.
     #[prost(btree_map = "uint32, uint64", tag = "3")]
-    pub(super) positions: BTreeMap<u32, u64>,
+    positions: BTreeMap<u32, u64>,
     /// Shards from this id on are newer than the cursor, so they are read from their start whatever their clocks say.
     #[prost(uint32, optional, tag = "6")]
     first_new_shard: Option<u32>,
+    /// For a webhook endpoint: the latest incarnation that it has been told of.
+    #[prost(uint64, tag = "7")]
+    incarnation: u64,
 }
 
 impl Cursor {
@@ -43,7 +46,31 @@ impl Cursor {
         let cluster = cluster_of(shards);
         let map = shards.map();
         let first_new_shard = Some(map.bootstrapping().map_or(map.next_shard, |split| split.to).0);
-        Self { cluster, since_ms, positions: BTreeMap::new(), first_new_shard }
+        Self { cluster, since_ms, positions: BTreeMap::new(), first_new_shard, incarnation: 0 }
+    }
+
+    pub(super) fn stored_in(progress: &WebhookProgress) -> Option<Self> {
+        Self::from_text(std::str::from_utf8(&progress.cursor).ok()?)
+    }
+
+    /// Returns a gap if a restore or a disaster recovery has begun this incarnation since the cursor was stored. It has
+    /// turned the cursor back too, so the positions cannot show what the endpoint had received.
+    pub(super) fn enter(&mut self, incarnation: u64, wall_ms: u64) -> Option<Event> {
+        let is_new = incarnation > self.known_incarnation();
+        self.incarnation = incarnation;
+        let source = [&self.cluster[..], &incarnation.to_be_bytes()].concat();
+        // The id leaves out the time, so that it is the same at every sender.
+        is_new.then(|| Event { wall_ms, ..gap(GapReason::RolledBack, &source, 0) })
+    }
+
+    /// This place, for an endpoint that was at `earlier`.
+    pub(super) fn replacing(&self, earlier: Option<Self>) -> Self {
+        Self { incarnation: earlier.map_or(0, |earlier| earlier.known_incarnation()), ..self.clone() }
+    }
+
+    /// A cursor of release 0.3.0 has only its positions.
+    fn known_incarnation(&self) -> u64 {
+        self.positions.values().map(|read| incarnation::of(*read)).fold(self.incarnation, u64::max)
     }
 
     pub(super) fn parse(text: &str, shards: &dyn Shards) -> Result<Self, Failure> {
@@ -162,7 +189,7 @@ mod tests {
         let batch = |&(previous, sequence): &(u64, u64)| {
             let account = AccountId::new(b"ann").unwrap();
             let kind = EventKind::AccountDeleted(Actor::Operator("a".into()));
-            let events = vec![AccountEvent { account, sequence, set_version: 0, kind }];
+            let events = vec![AccountEvent { account, sequence, set_version: 0, kind, generation: None }];
             EventBatch { position: at(sequence), previous: at(previous), events }
         };
         let page = EventPage { last: at(last), batches: chain.iter().map(batch).collect() };

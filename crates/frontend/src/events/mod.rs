@@ -2,11 +2,10 @@
 //!
 //! ```text
 //!   each shard's event log ─► EventReader, with a Cursor ─┬─► WatchEvents
-//!                                                         └─► DeliveryQueue ─► WebhookEndpoint
+//!                                                         └─► webhooks
 //! ```
 
 mod cursor;
-mod queue;
 mod reader;
 pub(crate) mod webhooks;
 
@@ -17,23 +16,20 @@ use futures::stream::BoxStream;
 use kindred_core::account::event_log::WebhookProgress;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::env::Env;
-use kindred_wire::expected::one_of;
 use kindred_wire::pb::events::v1 as pb;
-use kindred_wire::reason::Reason;
 use kindred_wire::shards::Consistency;
-use kindred_wire::status::{Failure, WHY};
+use kindred_wire::status::Failure;
 use tonic::{Request, Response, Status};
 
 use self::cursor::Cursor;
 use self::reader::EventReader;
+use self::webhooks::StoredEndpoint;
 use crate::request::reply::invalid;
 use crate::routing::ShardRouter;
 use crate::routing::metadata::Metadata;
 use crate::routing::version_checks::VersionChecks;
 use crate::subsystems::Subsystems;
 
-/// Attempts at a replay while the sender keeps storing its progress.
-const REPLAY_ATTEMPTS_MAX: u32 = 5;
 /// How far a requested start may be ahead of this node's clock.
 const CLOCK_SKEW_MS: u64 = 60_000;
 
@@ -78,6 +74,8 @@ impl pb::events_server::Events for EventsService {
             age_ms: age_ms(progress.saved_wall_ms),
             lag_ms: age_ms(progress.oldest_wall_ms),
             error: progress.error,
+            refused: progress.held.set_aside,
+            disabled: progress.held.is_disabled,
         };
         Ok(Response::new(pb::ListWebhooksReply { webhooks: all.into_iter().map(status).collect() }))
     }
@@ -86,8 +84,29 @@ impl pb::events_server::Events for EventsService {
         &self,
         request: Request<pb::ReplayWebhookRequest>,
     ) -> Result<Response<pb::ReplayWebhookReply>, Status> {
-        self.replay(request.into_inner()).await?;
+        let pb::ReplayWebhookRequest { name, since_wall_ms } = request.into_inner();
+        self.check_version().await?;
+        self.endpoint(&name).replay(&self.cursor_at(since_wall_ms)?, since_wall_ms).await?;
         Ok(Response::new(pb::ReplayWebhookReply {}))
+    }
+
+    async fn list_refused_events(
+        &self,
+        request: Request<pb::ListRefusedEventsRequest>,
+    ) -> Result<Response<pb::ListRefusedEventsReply>, Status> {
+        let pb::ListRefusedEventsRequest { name, after } = request.into_inner();
+        self.versions.require(ClusterVersion::HELD_EVENTS, "the list of refused events").await?;
+        Ok(Response::new(self.endpoint(&name).refused(after).await?))
+    }
+
+    async fn resolve_refused_events(
+        &self,
+        request: Request<pb::ResolveRefusedEventsRequest>,
+    ) -> Result<Response<pb::ResolveRefusedEventsReply>, Status> {
+        let request = request.into_inner();
+        self.versions.require(ClusterVersion::HELD_EVENTS, "the list of refused events").await?;
+        let count = self.endpoint(&request.name).resolve(&request).await?;
+        Ok(Response::new(pb::ResolveRefusedEventsReply { count }))
     }
 }
 
@@ -113,28 +132,7 @@ impl EventsService {
         Ok(Cursor::at(since_wall_ms.min(now_ms), self.router.shards()))
     }
 
-    async fn replay(
-        &self,
-        pb::ReplayWebhookRequest { name, since_wall_ms }: pb::ReplayWebhookRequest,
-    ) -> Result<(), Failure> {
-        self.check_version().await?;
-        let cursor = self.cursor_at(since_wall_ms)?.to_text().into_bytes();
-        for _ in 0..REPLAY_ATTEMPTS_MAX {
-            let all = self.metadata.webhooks(Consistency::Linearizable).await?;
-            let Some(stored) = all.get(&name) else {
-                return Err(match all.is_empty() {
-                    true => invalid("name")
-                        .expecting("the name of a webhook endpoint")
-                        .with(WHY, "the cluster has no webhook endpoint; configure one on every node"),
-                    false => invalid("name").expecting(one_of(all.keys())),
-                });
-            };
-            let progress = WebhookProgress { version: stored.version + 1, cursor: cursor.clone(), ..stored.clone() };
-            match self.metadata.save_webhook(&name, progress).await {
-                Err(failure) if failure.reason == Reason::SetVersionConflict => {}
-                result => return result,
-            }
-        }
-        Err(Failure::new(Reason::Overloaded).with(WHY, "the endpoint's progress keeps changing; try again"))
+    fn endpoint<'a>(&'a self, name: &'a str) -> StoredEndpoint<'a> {
+        StoredEndpoint { metadata: &self.metadata, name }
     }
 }

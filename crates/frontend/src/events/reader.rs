@@ -39,6 +39,7 @@ pub(super) struct EventReader {
     env: Env,
     router: Arc<ShardRouter>,
     cursor: Cursor,
+    origins: Vec<(ShardId, u64)>,
     reads: FuturesUnordered<BoxFuture<'static, ShardRead>>,
     /// The shards in `reads`.
     shards: BTreeSet<ShardId>,
@@ -52,6 +53,7 @@ impl EventReader {
             env: env.clone(),
             router: router.clone(),
             cursor,
+            origins: Vec::new(),
             reads: FuturesUnordered::new(),
             shards: BTreeSet::new(),
             map_epoch: 0,
@@ -62,6 +64,11 @@ impl EventReader {
     /// The place after the events that [`Self::next`] has returned.
     pub(super) fn cursor(&self) -> &Cursor {
         &self.cursor
+    }
+
+    /// The shard and batch of each event that [`Self::next`] has last returned, except for gaps.
+    pub(super) fn origins(&self) -> &[(ShardId, u64)] {
+        &self.origins
     }
 
     /// Returns the next events, or none after a [`HEARTBEAT`]. Dropping the future loses nothing.
@@ -105,6 +112,9 @@ impl EventReader {
         };
         let mut events = Vec::from_iter(self.cursor.rewind(shard, page.last, applied_index, current_ms));
         events.extend(self.cursor.advance(shard, &page));
+        let origins =
+            page.batches.iter().flat_map(|it| std::iter::repeat_n((shard, it.position.number), it.events.len()));
+        self.origins = origins.collect();
         if page.batches.last().is_some_and(|batch| batch.position != page.last) {
             self.read_after(shard, async {});
         } else {

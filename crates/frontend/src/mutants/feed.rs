@@ -34,3 +34,13 @@ pub(crate) fn reorder_feed(mut revocations: Vec<Revocation>) -> Vec<Revocation> 
 pub(crate) fn webhook_saves_unsent() -> bool {
     mutants::is("webhook-saves-unsent")
 }
+
+/// The cursor passes an event that the endpoint has refused, and the event is not stored.
+pub(crate) fn webhook_forgets_refused(refusals: u32) -> bool {
+    refusals > 0 && mutants::is("webhook-forgets-refused")
+}
+
+/// The sender goes on from its restored cursor without a gap.
+pub(crate) fn webhook_hides_restore() -> bool {
+    mutants::is("webhook-hides-restore")
+}

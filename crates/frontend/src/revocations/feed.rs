@@ -82,12 +82,18 @@ impl Feed {
             reads: FeedReads::new(shared),
         }
     }
+
+    fn region_of(&self, shard: ShardId) -> String {
+        let home = self.router.shards().map().hosted().into_iter().find(|(hosted, _)| *hosted == shard);
+        home.and_then(|(_, region)| region).map(|region| self.router.region_name(region)).unwrap_or_default()
+    }
 }
 
 pub(super) struct FeedState {
     feed: Arc<Feed>,
     messages: Fuse<Streaming<pb::WatchRequest>>,
     subscription: Subscription,
+    is_uncounted: bool,
     /// For a subscription to all shards: the shard map epoch and the shards at that epoch.
     all_shards: Option<(u64, BTreeSet<ShardId>)>,
     /// The gateway id and shard list, sent with the first message.
@@ -114,6 +120,7 @@ pub(crate) struct ShardCursor {
     /// True if the cursor seems to be past the end of the shard's log. The next poll checks with a linearizable read.
     needs_confirmation: bool,
     pub(crate) heartbeat_due_ms: u64,
+    wants_floors: bool,
 }
 
 struct PollResult {
@@ -165,8 +172,12 @@ impl FeedState {
         };
         let all_shards: Vec<_> = shards.iter().copied().collect();
         let full = || Failure::new(Reason::Overloaded).after(FULL_RETRY_MS);
-        let subscription =
-            feed.router.shards().subscribers().subscribe(gateway, &all_shards, wants_all).ok_or_else(full)?;
+        let subscribers = feed.router.shards().subscribers();
+        let subscription = match follow.uncounted {
+            true => subscribers.subscribe(gateway, &[], false),
+            false => subscribers.subscribe(gateway, &all_shards, wants_all),
+        };
+        let subscription = subscription.ok_or_else(full)?;
         let started_ms = feed.env.clock.monotonic_ms();
         let start_polling = |shard: ShardId| {
             let log_index = after
@@ -185,6 +196,7 @@ impl FeedState {
                 is_snapshot,
                 needs_confirmation: false,
                 heartbeat_due_ms,
+                wants_floors: follow.token_floors,
             };
             poll_shard(feed.clone(), cursor, None).boxed()
         };
@@ -195,7 +207,18 @@ impl FeedState {
         let number = 0;
         let polled_ms = started_ms;
         let all_shards = wants_all.then_some((epoch, shards));
-        Ok(Self { feed, messages, subscription, all_shards, greeting, polls, outbox, number, polled_ms })
+        Ok(Self {
+            feed,
+            messages,
+            subscription,
+            is_uncounted: follow.uncounted,
+            all_shards,
+            greeting,
+            polls,
+            outbox,
+            number,
+            polled_ms,
+        })
     }
 
     pub(super) fn into_stream(self) -> FeedStream {
@@ -213,12 +236,14 @@ impl FeedState {
         loop {
             if let Some(mut reply) = self.outbox.pop_front() {
                 (reply.gateway, reply.shards) = self.greeting.take().unwrap_or_default();
+                reply.regions = reply.shards.iter().map(|shard| self.feed.region_of(ShardId(*shard))).collect();
                 self.number += 1;
                 reply.number = self.number;
                 if let Some(position) = &mut reply.position {
                     position.offset = self.feed.router.shards().instance().0;
                 }
                 if let Some(Event::Alive(alive)) = &mut reply.event {
+                    reply.wall_ms = self.feed.env.clock.wall_ms();
                     // Add the time that the message waited for the client.
                     alive.age_ms += self.feed.env.clock.monotonic_ms().saturating_sub(self.polled_ms);
                 }
@@ -260,7 +285,7 @@ impl FeedState {
                     || self.all_shards.is_some()
             })
         };
-        if applied.positions.iter().all(accept) { Ok(()) } else { Err(invalid("positions")) }
+        if self.is_uncounted || applied.positions.iter().all(accept) { Ok(()) } else { Err(invalid("positions")) }
     }
 
     /// Queues the messages for a poll result and schedules the next poll.
@@ -317,16 +342,17 @@ impl ShardCursor {
         }
         let revocations = page.revocations();
         let suspensions = page.suspensions();
+        let token_floors = if self.wants_floors { page.token_floors() } else { Vec::new() };
         mutant!(let revocations = crate::mutants::reorder_feed(revocations));
         if self.is_snapshot {
             self.is_snapshot = !is_complete;
-            let part = pb::SnapshotPart { revocations, last: is_complete, suspensions };
+            let part = pb::SnapshotPart { revocations, last: is_complete, suspensions, token_floors };
             let mut reply = self.reply(Event::Snapshot(part));
             reply.position = reply.position.filter(|_| is_complete);
             outbox.push_back(reply);
-        } else if !(revocations.is_empty() && suspensions.is_empty()) {
+        } else if !(revocations.is_empty() && suspensions.is_empty() && token_floors.is_empty()) {
             let previous = Some(position_to_proto(previous));
-            outbox.push_back(self.reply(Event::Ended(pb::Ended { previous, revocations, suspensions })));
+            outbox.push_back(self.reply(Event::Ended(pb::Ended { previous, revocations, suspensions, token_floors })));
         }
         is_complete
     }
@@ -367,6 +393,17 @@ impl RevocationPage {
             revoked.sessions.iter().map(stub_to_proto).collect::<Vec<_>>()
         };
         self.entries.iter().flat_map(entry_to_proto).collect()
+    }
+
+    fn token_floors(&self) -> Vec<pb::TokenFloor> {
+        let floors = self.entries.iter().flat_map(|(_, batch)| batch.token_floors.iter().map(|it| (it, batch.at_ms)));
+        let encoded = floors.map(|(floor, at_ms)| pb::TokenFloor {
+            account: convert::raw(floor.account.as_bytes()),
+            auth_epoch: floor.auth_epoch,
+            lock: floor.is_lock,
+            keep_ms: at_ms.saturating_add(REVOCATION_TTL_MS).saturating_sub(self.shard_time_ms),
+        });
+        encoded.collect()
     }
 
     fn suspensions(&self) -> Vec<pb::SuspensionNotice> {

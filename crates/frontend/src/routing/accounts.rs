@@ -183,18 +183,18 @@ impl AccountRouter {
         Ok(entry)
     }
 
-    /// Claims the account id and returns the claim's home region, which an earlier attempt may have chosen.
+    /// Claims the account id and returns its entry, whose home region an earlier attempt may have chosen.
     pub(crate) async fn claim(
         &self,
         account: &AccountId,
         claim: ClaimId,
         home: RegionIndex,
         request: RequestId,
-    ) -> Result<RegionIndex, Failure> {
+    ) -> Result<DirectoryEntry, Failure> {
         let shard = self.router.shards().map().directory(account).ok_or_else(unexpected)?;
         let command = Command::Claim { account: account.clone(), claim, home };
         match self.router.submit(shard, trusted_submission(request, Principal::Cluster, command)).await?.reply {
-            Ok(Outcome::Claimed(entry)) if entry.claim == claim => Ok(entry.home),
+            Ok(Outcome::Claimed(entry)) if entry.claim == claim => Ok(entry),
             Ok(Outcome::Claimed(_)) => Err(Failure::new(Reason::AccountExists)),
             Ok(_) => Err(unexpected()),
             Err(rejection) => Err(Failure::from(&rejection)),

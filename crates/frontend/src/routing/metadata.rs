@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kindred_core::account::event_log::{WebhookProgress, Webhooks};
+use kindred_core::account::event_log::{HeldEvent, WebhookProgress, Webhooks};
 use kindred_core::cluster::registry::Registry;
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::id::{RequestId, ShardId};
@@ -58,9 +58,26 @@ impl Metadata {
         }
     }
 
+    pub(crate) async fn held_events(&self, name: &str, after: u64) -> Result<Vec<HeldEvent>, Failure> {
+        let query = Query::HeldEvents(name.to_owned(), after);
+        match self.router.query(self.shard()?, query, Consistency::Linearizable).await?.answer {
+            Answer::HeldEvents(page) => Ok(page),
+            _ => Err(unexpected()),
+        }
+    }
+
     /// Fails with SET_VERSION_CONFLICT unless `progress` has the version after the stored one.
-    pub(crate) async fn save_webhook(&self, name: &str, progress: WebhookProgress) -> Result<(), Failure> {
-        let submission = cluster_submission(Command::SaveWebhook { name: name.to_owned(), progress });
+    pub(crate) async fn save_webhook(
+        &self,
+        name: &str,
+        progress: WebhookProgress,
+        events: Vec<HeldEvent>,
+    ) -> Result<(), Failure> {
+        let name = name.to_owned();
+        let submission = cluster_submission(match events.is_empty() {
+            true => Command::SaveWebhook { name, progress },
+            false => Command::HoldEvents { name, progress, events },
+        });
         let committed = self.router.submit(self.shard()?, submission).await?;
         committed.reply.map(drop).map_err(|rejection| Failure::from(&rejection))
     }

@@ -38,6 +38,7 @@ use self::validate_stream::BatchValidator;
 use self::watch_account::AccountWatcher;
 use crate::account::manage::AccountManager;
 use crate::admission::Admission;
+use crate::disaster_recovery::Repairs;
 use crate::health::counting::sessions::SessionCall;
 use crate::health::monitor::Monitor;
 use crate::linking::incident::{Confirmation, Incidents};
@@ -70,6 +71,7 @@ pub(crate) struct SessionService {
     manager: AccountManager,
     validator: Validator,
     renewer: Renewer,
+    repairs: Repairs,
     reconciler: Reconciler,
     batches: Arc<BatchValidator>,
     account_watcher: Arc<AccountWatcher>,
@@ -180,6 +182,7 @@ impl SessionService {
             manager: AccountManager::new(shared),
             validator: Validator::new(shared),
             renewer: Renewer::new(shared),
+            repairs: Repairs::new(shared),
             reconciler: Reconciler::new(shared),
             batches: Arc::new(BatchValidator::new(shared)),
             account_watcher: Arc::new(AccountWatcher::new(shared)),
@@ -262,6 +265,9 @@ impl SessionService {
             false => Command::Unlink { account, session },
         };
         let result = self.suspensions.unlink_or_suspend(&principal, &request.home_region, command).await;
+        if principal.session().is_none() && result.as_ref().is_err_and(|it| it.reason == Reason::AccountNotFound) {
+            Box::pin(self.repairs.require_renewal(principal.account())).await?;
+        }
         // The permission table denies an Unlink outright only if it names the primary.
         let explain = |failure: Failure| match failure.reason {
             Reason::CallerNotAllowed if failure.metadata.is_empty() => failure.with(WHY, PRIMARY_ADVICE),

@@ -68,15 +68,7 @@ impl Renewer {
         let has_session = account.live_sessions().any(|s| s.id == session && s.device_key == signed.key);
         if !has_session
             && !request.token.is_empty()
-            && Box::pin(self.repairs.readmit(
-                home,
-                &signed,
-                &request.token,
-                account.set_version,
-                METHOD_RENEW,
-                &arguments,
-            ))
-            .await?
+            && Box::pin(self.repairs.readmit(home, &signed, &request.token, &account, METHOD_RENEW, &arguments)).await?
         {
             (home, account, read) = self.accounts.read_for_caller(Some(&session), &id, &request.home_region).await?;
         }

@@ -283,3 +283,24 @@ async fn both_calls_need_a_finalized_upgrade() {
     assert_advice(f.approve(&f.phone, &pending).await, Reason::InvalidRequest, advice);
     assert!(f.cluster.groups.take_leader_calls().iter().all(|call| !call.starts_with("submit")));
 }
+
+#[tokio::test]
+async fn revocation_keeps_the_owners_protection_even_during_an_incident() {
+    let mut f = Fixture::new().await;
+    f.open_incident().await;
+    f.start(false).await.unwrap();
+    f.operator().revoke_access(true).await.unwrap();
+    f.cluster.advance(RECOVERY_WAIT_MS);
+    assert!(f.complete().await.unwrap().is_none());
+    assert_eq!(f.verdicts().await, [Valid, SignedOut(EndReason::AdminRevoked)]);
+
+    let pending = f.start(false).await.unwrap();
+    assert_eq!(pending.ready_in_ms, RECOVERY_WAIT_MS);
+    assert!(f.operator().reject_recovery(&recovery_id(&pending)).await.unwrap());
+    assert!(f.ops.sessions(&f.phone.account, "").await.unwrap().recovery.is_none());
+    f.client = f.client.with_login_age(Duration::from_millis(2 * RECOVERY_WAIT_MS));
+    assert_advice(f.start(false).await, Reason::ProofInvalid, "sign in again");
+
+    f.cluster.groups.set_cluster_version(ClusterVersion(3));
+    assert_advice(f.operator().revoke_access(true).await, Reason::InvalidRequest, "upgrade finalize");
+}

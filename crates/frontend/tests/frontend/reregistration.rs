@@ -1,9 +1,11 @@
 //! Registering a deleted id again (I43), through the real client.
 
+use std::time::Duration;
+
 use kindred_client::{Client, Device, Error, LinkedDevice, Operator};
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::code::Code;
-use kindred_core::id::RequestId;
+use kindred_core::id::{AccountId, RequestId};
 use kindred_core::model::Requester;
 use kindred_frontend::ServiceLimits;
 use kindred_wire::pb::session::v1::watch_account_reply::Event;
@@ -11,7 +13,7 @@ use kindred_wire::pb::session::v1::{AccountDeleted, EndReason, ValidateRequest};
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::ShardError;
 use kindred_wire::status::{DELETED, metadata};
-use kindred_wire::token::Audience;
+use kindred_wire::token::{Audience, account_generation};
 
 use crate::support::{
     Cluster, FailAt, OPS, Summary, assert_advice, default_limits, refusal_reason, summarize, verdict,
@@ -178,4 +180,60 @@ async fn reuse_needs_a_finalized_upgrade() {
     assert_advice(f.register().await, Reason::InvalidRequest, "kindred ctl upgrade finalize");
     f.cluster.groups.set_cluster_version(ClusterVersion(3));
     f.register().await.unwrap();
+}
+
+#[tokio::test]
+async fn earlier_login_neither_registers_nor_recovers_a_revoked_id() {
+    for history in ["operator-deletes", "revoke owner-deletes", "owner-deletes revoke", "revoke", "claim revoke"] {
+        let mut f = Fixture::new().await;
+        let has_existed = history.contains("deletes");
+        if !has_existed {
+            f.phone.account = AccountId::new(b"bob").unwrap();
+        }
+        let id = &f.phone.account;
+        let ops = f.cluster.client(&[OPS]);
+        for step in history.split(' ') {
+            let operator = Operator { client: &ops, account: id, request: f.cluster.request() };
+            match step {
+                "revoke" => drop(operator.revoke_access(false).await.unwrap()),
+                "operator-deletes" => drop(operator.delete_account().await.unwrap()),
+                "owner-deletes" => f.delete(&f.phone).await,
+                _ => {
+                    let lost = [(FailAt::Before, ShardError::OutcomeUnknown)];
+                    f.cluster.groups.fail_submits(f.cluster.groups.account_shard("east", id), &lost);
+                    assert!(
+                        f.register_at(&f.cluster.no_retry("north"), &f.cluster.device(), f.cluster.request())
+                            .await
+                            .is_err()
+                    );
+                }
+            }
+        }
+        f.cluster.advance_wall(5_000);
+        let [earlier, later] = [6, 4].map(|seconds| f.client.clone().with_login_age(Duration::from_secs(seconds)));
+        let device = f.cluster.device();
+        let request = f.cluster.request();
+        assert_advice(f.register_at(&earlier, &device, request).await, Reason::ProofInvalid, "sign in again");
+        f.register_at(&later, &device, request).await.expect(history);
+        let listed = ops.sessions(id, "").await.unwrap();
+        assert_eq!((&listed.home_region[..], listed.generation), if has_existed { ("west", 2) } else { ("east", 0) });
+        let thief = f.cluster.device();
+        let started = earlier.start_recovery(&thief, id, &Default::default(), false, f.cluster.request()).await;
+        assert_advice(started, Reason::ProofInvalid, "sign in again");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn restore_readmits_no_device_to_an_earlier_generation() {
+    let f = Fixture::new().await;
+    let snapshot = f.cluster.groups.snapshot();
+    f.delete(&f.phone).await;
+    let stranger = f.register().await.unwrap();
+    let renew = async |last: &str| {
+        f.client.renew_token_with_previous(&stranger, Audience::Edge, last, || 0, f.cluster.request()).await
+    };
+    let token = renew("").await.unwrap().token.unwrap().jwt;
+    assert_eq!(account_generation(&token), Some(2));
+    f.cluster.groups.recover(snapshot);
+    assert_eq!(refusal_reason(renew(&token).await), Reason::ProofInvalid);
 }

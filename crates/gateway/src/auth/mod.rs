@@ -39,7 +39,7 @@ fn quoted_claim(jwt: &str, name: &str) -> String {
 }
 
 /// A caller's value as JSON, in printable ASCII and of bounded length.
-fn quoted(value: &Value) -> String {
+pub(crate) fn quoted(value: &Value) -> String {
     let escape = |c: char| if matches!(c, ' '..='~') { c.to_string() } else { c.escape_unicode().to_string() };
     let mut text: String = value.to_string().chars().map(escape).collect();
     if text.len() > QUOTED_BYTES_MAX {

@@ -14,7 +14,7 @@ use serde_json::Value;
 use tonic::Status;
 
 use super::jwks::{JwksSource, KeyCache};
-use super::{Credential, quoted_claim};
+use super::{Credential, quoted, quoted_claim};
 use crate::cluster::unavailable;
 use crate::rpc::not_allowed;
 use crate::{Error, Ownership};
@@ -58,7 +58,11 @@ impl Owner {
     pub(crate) fn require(&self, account: &[u8]) -> Result<(), Status> {
         match self {
             Self::Of(own, _) if own.as_bytes() != account => {
-                Err(not_allowed("the identity provider's JWT is for another account; sign in as the account's owner"))
+                let [own, named] = [own.as_bytes(), account].map(|id| quoted(&String::from_utf8_lossy(id).into()));
+                Err(not_allowed(&format!(
+                    "the identity provider's JWT is for another account, {own} and not {named}; sign in as the \
+                     account's owner, or check --account-claim"
+                )))
             }
             _ => Ok(()),
         }
@@ -97,7 +101,7 @@ impl Owners {
                 let bearer =
                     dpop::Request::from_headers("POST", "", headers).filter(|sent| sent.scheme == Scheme::Bearer);
                 let bearer = bearer.ok_or_else(|| invalid("is missing; send it as `Authorization: Bearer`"))?;
-                let claims = provider.verify(bearer.token, keys).await?;
+                let claims = provider.verify(bearer.token, keys, env).await?;
                 let now_ms = env.clock.wall_ms();
                 Ok(Owner::Of(
                     provider.account(&claims, purpose, now_ms as f64 / 1_000.0)?,
@@ -110,13 +114,19 @@ impl Owners {
 
 impl IdentityProvider {
     /// Returns the claims of a JWT with a valid signature, issuer and audience.
-    async fn verify(&self, jwt: &str, keys: &Arc<KeyCache>) -> Result<Value, Status> {
+    async fn verify(&self, jwt: &str, keys: &Arc<KeyCache>, env: &Env) -> Result<Value, Status> {
         let header = jsonwebtoken::decode_header(jwt).ok().filter(|header| header.crit.is_none());
-        let header = header.filter(|header| header.alg.family() != AlgorithmFamily::Hmac);
         let header = header.ok_or_else(|| invalid("is malformed, or is not signed with RSA, ECDSA or EdDSA"))?;
+        if header.alg.family() == AlgorithmFamily::Hmac {
+            return Err(invalid(&format!("is not signed with RSA, ECDSA or EdDSA, but with {:?}", header.alg)));
+        }
         let candidates = keys.find(header.kid.as_deref(), header.alg).await;
         let candidates =
             candidates.ok_or_else(|| unavailable("the gateway cannot load the identity provider's keys"))?;
+        let offset_of = |name| {
+            let claims = jsonwebtoken::dangerous::insecure_decode_claims(jwt).unwrap_or_default();
+            offset(&claims, name, env.clock.wall_ms() as f64 / 1_000.0)
+        };
         for key in &candidates {
             match self.decode(jwt, header.alg, key) {
                 Ok(claims) if claims["iss"].is_string() => {
@@ -125,8 +135,8 @@ impl IdentityProvider {
                 // The library also accepts a list that contains the issuer.
                 Ok(_) => return Err(invalid("has no valid `iss` claim")),
                 Err(ErrorKind::InvalidSignature) => {}
-                Err(ErrorKind::ExpiredSignature) => return Err(expired()),
-                Err(ErrorKind::ImmatureSignature) => return Err(from_the_future("nbf")),
+                Err(ErrorKind::ExpiredSignature) => return Err(expired(&offset_of("exp"))),
+                Err(ErrorKind::ImmatureSignature) => return Err(from_the_future(&offset_of("nbf"))),
                 Err(ErrorKind::InvalidIssuer) => return Err(mismatch(jwt, "iss", "--jwt-issuer", &self.issuer)),
                 Err(ErrorKind::InvalidAudience) => return Err(mismatch(jwt, "aud", "--jwt-audience", &self.audience)),
                 Err(ErrorKind::MissingRequiredClaim(name)) => {
@@ -135,7 +145,8 @@ impl IdentityProvider {
                 Err(_) => return Err(invalid("is malformed")),
             }
         }
-        Err(invalid("is not signed by any of the provider's published keys"))
+        let kid = quoted(&header.kid.into());
+        Err(invalid(&format!("is not signed by any of the provider's published keys (--jwks); its `kid` is {kid}")))
     }
 
     fn decode(&self, jwt: &str, algorithm: Algorithm, key: &DecodingKey) -> Result<Value, ErrorKind> {
@@ -151,7 +162,7 @@ impl IdentityProvider {
     /// Returns the account that verified claims name, if they are recent enough for `purpose`.
     fn account(&self, claims: &Value, purpose: Purpose, now_s: f64) -> Result<AccountId, Status> {
         if claims["exp"].as_f64().is_none_or(|expires_s| expires_s <= now_s) {
-            return Err(expired());
+            return Err(expired(&offset(claims, "exp", now_s)));
         }
         let recent = -f64::from(CLOCK_AHEAD_MAX_S)..=self.account_recovery_max_age.as_secs_f64();
         let is_recent = |name: &str| claims[name].as_f64().is_some_and(|at_s| recent.contains(&(now_s - at_s)));
@@ -160,18 +171,20 @@ impl IdentityProvider {
         if purpose == Purpose::Recover {
             let issued_s = claims["iat"].as_f64().ok_or_else(|| invalid("has no `iat` claim, which recovery needs"))?;
             if issued_s - now_s > f64::from(CLOCK_AHEAD_MAX_S) {
-                return Err(from_the_future("iat"));
+                return Err(from_the_future(&offset(claims, "iat", now_s)));
             }
         }
         if purpose == Purpose::Recover && !is_recent("iat") {
             return Err(invalid(&format!(
-                "was not issued (`iat`) in the last {max_s} s, as recovery requires; sign in again"
+                "was not issued (`iat`) in the last {max_s} s, as recovery requires; sign in again ({})",
+                offset(claims, "iat", now_s)
             )));
         }
         // A refreshed token is new, but its login is not.
         if purpose == Purpose::Recover && !claims["auth_time"].is_null() && !is_recent("auth_time") {
             return Err(invalid(&format!(
-                "comes from a login (`auth_time`) that is older than {max_s} s; sign in again with `max_age=0`"
+                "comes from a login (`auth_time`) that is older than {max_s} s; sign in again with `max_age=0` ({})",
+                offset(claims, "auth_time", now_s)
             )));
         }
         let account = match &claims[&self.account_claim] {
@@ -181,7 +194,10 @@ impl IdentityProvider {
         };
         let claim = &self.account_claim;
         account.ok_or_else(|| {
-            invalid(&format!("has no `{claim}` claim with an account id of 1 to {ACCOUNT_ID_BYTES_MAX} bytes"))
+            let seen = quoted(&claims[claim]);
+            invalid(&format!(
+                "has no `{claim}` claim with an account id of 1 to {ACCOUNT_ID_BYTES_MAX} bytes, but {seen}"
+            ))
         })
     }
 }
@@ -216,12 +232,18 @@ fn invalid(problem: &str) -> Status {
     Credential::OwnerToken.invalid(format!("the identity provider's JWT {problem}"))
 }
 
-fn expired() -> Status {
-    invalid("has expired; sign in again")
+fn offset(claims: &Value, name: &str, now_s: f64) -> String {
+    let Some(at_s) = claims[name].as_f64() else { return format!("`{name}` is not a number") };
+    let direction = if at_s > now_s { "ahead of" } else { "behind" };
+    format!("`{name}` is {:.0} s {direction} the gateway's clock", (at_s - now_s).abs())
 }
 
-fn from_the_future(claim: &str) -> Status {
-    invalid(&format!("is not valid yet (`{claim}`); check the clocks of the gateway and the provider"))
+fn expired(offset: &str) -> Status {
+    invalid(&format!("has expired; sign in again ({offset})"))
+}
+
+fn from_the_future(offset: &str) -> Status {
+    invalid(&format!("is not valid yet ({offset}); check the clocks of the gateway and the provider"))
 }
 
 fn mismatch(jwt: &str, claim: &str, flag: &str, expected: &str) -> Status {

@@ -64,6 +64,7 @@ pub(crate) async fn authenticate(call: &Call) -> Result<Caller, Status> {
     };
     let proof = proof.map_err(|error| match (error, request.proofs.first()) {
         (dpop::Error::Url, Some(sent)) => url_error(sent, &call.url),
+        (dpop::Error::Method | dpop::Error::IssuedAt, _) => Credential::Dpop.invalid(verifier.explain(&request, error)),
         _ => dpop_error(verifier, error),
     })?;
     let holder = proof.as_ref().map(|proof| *proof.key());

@@ -9,9 +9,12 @@ mod url;
 use std::collections::BTreeSet;
 
 use axum::Router;
+use axum::extract::Request;
+use axum::middleware::{self, Next};
 use axum::routing::{MethodRouter, get};
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, REFERRER_POLICY};
+use tower::ServiceExt as _;
 
 pub use self::android::AndroidApps;
 pub use self::apple::AppleApp;
@@ -38,7 +41,8 @@ impl LinkSite {
     pub fn router(&self, link: &LinkUrl, public_url: Option<&PublicUrl>) -> Result<Router, String> {
         let mut router = Router::new();
         let page = resource("text/html; charset=utf-8", self.page.html());
-        for path in page_paths(link, public_url)? {
+        let paths = Vec::from_iter(page_paths(link, public_url)?.into_iter().map(str::to_owned));
+        for path in &paths {
             router = router.route(path, page.clone());
         }
         if !self.android_apps.is_empty() {
@@ -47,8 +51,25 @@ impl LinkSite {
         if !self.apple_apps.is_empty() {
             router = router.route(apple::PATH, resource("application/json", apple::file(&self.apple_apps, link)?));
         }
-        Ok(router)
+        // Unlike a fallback, a layer can be merged with any other router.
+        Ok(router.layer(middleware::from_fn(move |request: Request, next: Next| {
+            let page = paths.iter().any(|path| is_rewritten(request.uri().path(), path)).then(|| page.clone());
+            async move {
+                match page {
+                    Some(page) => page.oneshot(request).await,
+                    None => Ok(next.run(request).await),
+                }
+            }
+        })))
     }
+}
+
+/// Whether `seen` is the link's path after a messenger or a proxy has escaped the `#`, changed the case or the slashes,
+/// or added punctuation.
+fn is_rewritten(seen: &str, path: &str) -> bool {
+    let seen = ["%23", "%2523"].iter().fold(seen, |seen, mark| seen.split(mark).next().unwrap_or(seen));
+    let [seen, path] = [seen, path].map(|text| text.trim_matches(|c: char| c.is_ascii_punctuation()));
+    seen.eq_ignore_ascii_case(path)
 }
 
 /// The link's path, and what is left of it after a proxy removes the path prefix of a public URL.
@@ -95,6 +116,14 @@ mod tests {
         assert_eq!(paths("/api/link", "https://b.example,https://a.example/api/").unwrap(), "/api/link /link");
         assert_eq!(paths("/api", "https://a.example/api").unwrap(), "/ /api");
         assert_eq!(paths("/apiary", "https://a.example/api").unwrap(), "/apiary");
+    }
+
+    #[test]
+    fn rewritten_links_get_the_page() {
+        for seen in ["/link/", "//LINK", "/link).", "/link%23kindred://link/1", "/link/%2523kindred%253A"] {
+            assert!(is_rewritten(seen, "/link"), "{seen}");
+        }
+        assert!(["/", "/links", "/link/more"].iter().all(|seen| !is_rewritten(seen, "/link")));
     }
 
     #[test]

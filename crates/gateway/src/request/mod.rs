@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::Response;
-use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, ORIGIN, X_CONTENT_TYPE_OPTIONS};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Version};
 use http_body::Body as _;
@@ -25,9 +25,10 @@ use tower_http::cors::{AllowHeaders, AllowOrigin, CorsLayer};
 use self::client::Peer;
 use self::origin::PublicUrl;
 pub(crate) use self::rejection::Rejection;
+use crate::auth::quoted;
 use crate::quota::{Holder, Lane};
 use crate::rpc::{self, methods};
-use crate::{Limits, State, summary};
+use crate::{Config, Limits, State, summary};
 
 const EXPOSED_HEADERS: [&str; 6] = [
     "date",
@@ -96,7 +97,7 @@ pub(crate) async fn respond(
     let url = state.config.public_url.as_ref().map(|urls| urls.for_request(&parts));
     let url = url.or_else(|| PublicUrl::of_request(&parts, is_https));
     if !origin::is_allowed(&parts, url.as_ref(), &state.config.origins) {
-        return Rejection::Origin.into_response(protocol, version);
+        return Rejection::Origin(quoted_header(&parts, ORIGIN)).into_response(protocol, version);
     }
     let context = Context { state, routes, peer, protocol, url, closing };
     let service = tower::service_fn(move |request| {
@@ -130,8 +131,8 @@ impl Context {
         quota.rate.take(client).map_err(Rejection::Rate)?;
         let permit = quota.in_progress.acquire(Some(Holder::address(client))).map_err(Rejection::Concurrency)?;
         let response = match (self.protocol, method) {
-            (Some(_), None) => return Err(Rejection::Method),
-            (None, Some(_)) => return Err(Rejection::ContentType),
+            (Some(_), None) => return Err(unknown_method(parts.uri.path(), config)),
+            (None, Some(_)) => return Err(wrong_protocol(&parts)),
             (None, None)
                 if parts.uri.path() == summary::PATH
                     && methods::find(methods::GET_SUMMARY.path, &config.methods).is_some() =>
@@ -178,6 +179,22 @@ impl Context {
     }
 }
 
+fn unknown_method(path: &str, config: &Config) -> Rejection {
+    let has_prefix = path.rfind("/kindred.").is_some_and(|at| methods::find(&path[at..], &config.methods).is_some());
+    let seen = quoted(&path.into());
+    if has_prefix { Rejection::Prefix(seen) } else { Rejection::Method(seen) }
+}
+
+fn wrong_protocol(request: &Parts) -> Rejection {
+    let method = quoted(&request.method.as_str().into());
+    let content_type = quoted_header(request, CONTENT_TYPE);
+    Rejection::ContentType(format!("{method} with the content type {content_type} over {:?}", request.version))
+}
+
+fn quoted_header(request: &Parts, name: HeaderName) -> String {
+    quoted(&request.headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes())).into())
+}
+
 /// Whether a paced call seems to come from a user's action. A returning device only reopens its watch, with the token
 /// that it had. The token is not verified yet, so the pacer limits what this answer grants.
 fn is_user_waiting(lane: Lane, headers: &HeaderMap, now_s: u64) -> bool {
@@ -194,7 +211,7 @@ fn is_user_waiting(lane: Lane, headers: &HeaderMap, now_s: u64) -> bool {
 
 /// Reads the whole body, so that a slow or oversized one never reaches a node. No allowed method streams its request.
 async fn read_body(body: Body, limits: &Limits) -> Result<Body, Rejection> {
-    let too_large = Rejection::BodySize(limits.body_bytes_max);
+    let too_large = Rejection::BodySize(limits.body_bytes_max, body.size_hint().exact());
     if body.size_hint().lower() > limits.body_bytes_max as u64 {
         return Err(too_large);
     }

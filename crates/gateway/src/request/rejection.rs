@@ -14,9 +14,10 @@ use super::Protocol;
 use crate::metrics;
 use crate::quota::Exceeded;
 
+/// A text is what the request had, already quoted.
 #[derive(Debug)]
 pub(crate) enum Rejection {
-    Origin,
+    Origin(String),
     Concurrency(Exceeded),
     Rate(Refusal),
     /// The request's body has been read.
@@ -25,10 +26,12 @@ pub(crate) enum Rejection {
         /// Spares the device the attempt with which it would learn the nonce of a restarted gateway.
         dpop_nonce: Option<String>,
     },
-    Method,
-    ContentType,
-    /// With the limit.
-    BodySize(usize),
+    Method(String),
+    /// The path is that of an allowed method behind a prefix.
+    Prefix(String),
+    ContentType(String),
+    /// With the limit, and the size if the request announces it.
+    BodySize(usize, Option<u64>),
     BodyIncomplete,
 }
 
@@ -36,8 +39,9 @@ impl Rejection {
     fn describe(&self) -> (&'static str, StatusCode, Failure) {
         let failure = |reason, why: &str| Failure::new(reason).with(WHY, why);
         match self {
-            Self::Origin => {
-                let why = "this origin may not call the gateway; its operator can add it with --allow-origin";
+            Self::Origin(seen) => {
+                let why =
+                    &format!("the origin {seen} may not call the gateway; its operator can add it with --allow-origin");
                 ("origin", StatusCode::FORBIDDEN, failure(Reason::CallerNotAllowed, why))
             }
             Self::Concurrency(Exceeded::Total) => {
@@ -67,18 +71,24 @@ impl Rejection {
                 let failure = dpop_nonce.iter().fold(failure, |failure, nonce| failure.with("dpop_nonce", nonce));
                 ("pacing", StatusCode::SERVICE_UNAVAILABLE, failure.after(wait_ms))
             }
-            Self::Method => {
-                let why = "this method is not on the gateway's allow list";
+            Self::Prefix(seen) => {
+                let why = &format!("the gateway got the path {seen}; its proxy must remove the prefix");
                 ("method", StatusCode::NOT_FOUND, failure(Reason::CallerNotAllowed, why))
             }
-            Self::ContentType => {
+            Self::Method(seen) => {
+                let why = &format!("the method {seen} is not on the gateway's allow list (--allow-method)");
+                ("method", StatusCode::NOT_FOUND, failure(Reason::CallerNotAllowed, why))
+            }
+            Self::ContentType(seen) => {
                 let why = "send a POST with the content type application/grpc-web+proto or application/grpc-web-text, \
                     or application/grpc over HTTP/2";
+                let why = &format!("the gateway got {seen}; {why}");
                 ("content_type", StatusCode::UNSUPPORTED_MEDIA_TYPE, failure(Reason::InvalidRequest, why))
             }
-            Self::BodySize(max) => {
+            Self::BodySize(max, seen) => {
+                let seen = seen.map(|bytes| format!(", not {bytes}")).unwrap_or_default();
                 let failure =
-                    Failure::from(Invalid("size")).expecting(format!("a request body of at most {max} bytes"));
+                    Failure::from(Invalid("size")).expecting(format!("a request body of at most {max} bytes{seen}"));
                 ("body_size", StatusCode::PAYLOAD_TOO_LARGE, failure)
             }
             Self::BodyIncomplete => {
@@ -113,7 +123,7 @@ impl Rejection {
             response.headers_mut().insert(kindred_client::dpop::NONCE_HEADER, nonce);
         }
         // The page cannot read this response, but its developer sees the status in the browser's network log.
-        if matches!(self, Self::Origin) {
+        if matches!(self, Self::Origin(_)) {
             *response.status_mut() = code;
         }
         // hyper closes a connection whose request body was not read, but would not announce that.

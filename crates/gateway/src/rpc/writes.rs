@@ -52,15 +52,20 @@ impl Call {
         let request: RegisterRequest = decode(&message)?;
         owner.require(&request.account)?;
         owner.require(&require_proof(&message)?.account)?;
-        self.forward(encode(&RegisterRequest { home_region: self.state.config.home_region.clone(), ..request })).await
+        let request = RegisterRequest { home_region: self.state.config.home_region.clone(), ..request };
+        self.forward_for(&owner, encode(&request)).await
     }
 
     pub(super) async fn start_recovery(&self, message: Bytes) -> CallResult {
         let owner = self.state.owners.authenticate(&self.headers, Purpose::Recover, &self.state.env).await?;
         owner.require(&require_proof(&message)?.account)?;
-        let message = encode(&decode::<StartRecoveryRequest>(&message)?);
+        self.forward_for(&owner, encode(&decode::<StartRecoveryRequest>(&message)?)).await
+    }
+
+    /// Tells the cluster the age of the owner's login, which it may have revoked since.
+    async fn forward_for(&self, owner: &Owner, message: Bytes) -> CallResult {
         let mut metadata = self.metadata()?;
-        if let Owner::Of(_, Some(login_age_ms)) = owner {
+        if let Owner::Of(_, Some(login_age_ms)) = *owner {
             metadata.insert(LOGIN_AGE_METADATA, login_age_ms.into());
         }
         self.state.cluster.call(self.method, message, metadata).await

@@ -3,13 +3,16 @@
 mod flags;
 mod links;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
+use anyhow::Context as _;
 use futures::FutureExt as _;
 use kindred_cli::connect::{ClusterArgs, RELOAD_INTERVAL};
 use kindred_cli::output::Exit;
 use kindred_cli::process::signals::{self, Hangup};
 use kindred_cli::process::{self, open_files};
+use kindred_client::gateway::{Gateway, Mode, Options};
 use kindred_gateway::{Config, Ownership, PublicGateway};
 use kindred_node::readiness::Answer;
 use kindred_wire::net::{Net, Tcp};
@@ -31,6 +34,10 @@ pub struct Args {
     /// Address for /livez, /readyz and /metrics, over plain HTTP. Do not expose it.
     #[arg(long, value_name = "HOST:PORT", env = "KINDRED_GATEWAY_LISTEN_OPERATIONS")]
     listen_operations: Option<String>,
+    /// Keep the recent sign-outs in this file, so that the gateway can repeat them to a restored cluster even if it has
+    /// restarted meanwhile.
+    #[arg(long, value_name = "FILE", env = "KINDRED_GATEWAY_STATE_FILE")]
+    state_file: Option<PathBuf>,
     /// Log filter.
     #[arg(long, env = "KINDRED_GATEWAY_LOG", default_value = "info", value_parser = kindred_cli::log_filter::flag)]
     log: String,
@@ -71,7 +78,15 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         }
         None => Arc::new(Tcp),
     };
-    let gateway = PublicGateway::new(config.clone(), net, args.nodes.addresses(), &env).map_err(Exit::usage)?;
+    let gateway = PublicGateway::new(config.clone(), net.clone(), args.nodes.addresses(), &env).map_err(Exit::usage)?;
+    let options = Options { file: args.state_file, tokens_max: 1, ..Options::default() };
+    let sign_outs =
+        Gateway::start_as(Mode::ReplayOnly, &args.nodes.client_over(net)?, &env, options).context("--state-file")?;
+    let following = sign_outs.clone();
+    tasks.spawn("sign-out log", async move {
+        following.ready().await;
+        tracing::info!("the gateway has the recent sign-outs, and will replay them after a restore");
+    });
     let listener = TcpListener::bind(&args.listen).await.map_err(|error| cannot_listen(&args.listen, &error))?;
     let answer = {
         let gateway = gateway.clone();
@@ -93,7 +108,11 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         tokio::select! {
             biased;
             task = tasks.panicked() => return Err(process::task_panicked(task)),
-            result = &mut serving => return Ok(result?),
+            task = sign_outs.panicked() => return Err(process::task_panicked(task)),
+            result = &mut serving => {
+                sign_outs.save().await.context("--state-file")?;
+                return Ok(result?);
+            }
             () = hangup.notified() => {
                 reload_cluster_tls.notify_one();
                 gateway.reload();

@@ -88,7 +88,9 @@ fn page_is_current() {
         REQUEST_BYTES_MAX, CONNECTIONS_MAX, LISTINGS_MAX, EVENT_STREAMS_MAX, STREAM_DURATION.as_millis(), KEYS_MAX,
         WEBHOOK_SECRETS_MAX, RELOAD_INTERVAL.as_millis(),
     };
-    backend.extend(domain! { EVENT_RETENTION_MS_DEFAULT, EVENT_RETENTION_MS_MAX, EVENT_BATCH_MAX, WEBHOOKS_MAX });
+    backend.extend(domain! {
+        EVENT_RETENTION_MS_DEFAULT, EVENT_RETENTION_MS_MAX, EVENT_BATCH_MAX, WEBHOOKS_MAX, WEBHOOK_EVENTS_HELD_MAX,
+    });
     let sections = [
         ("Requests", requests),
         ("Pairing", pairing),

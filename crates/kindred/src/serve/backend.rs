@@ -41,10 +41,14 @@ pub(super) async fn listen(config: &Config) -> anyhow::Result<TcpListener> {
 
 /// Reads the endpoints' files, and contacts none of them.
 pub(super) fn webhooks(config: &Config) -> anyhow::Result<Vec<Arc<dyn WebhookEndpoint>>> {
-    config.webhooks.iter().map(|(name, section)| Ok(Arc::new(webhook(name, section)?) as _)).collect()
+    config
+        .webhooks
+        .iter()
+        .map(|(name, section)| Ok(Arc::new(webhook(name, section)?.sent_by(&config.node.name)) as _))
+        .collect()
 }
 
-fn webhook(name: &str, config::Webhook { url, secret, ca }: &config::Webhook) -> anyhow::Result<Webhook> {
+fn webhook(name: &str, config::Webhook { url, secret, ca, types }: &config::Webhook) -> anyhow::Result<Webhook> {
     let url = parse_url(url).map_err(|cause| anyhow!("webhooks.{name}.url: {cause}"))?;
     if secret.to_string_lossy().trim().starts_with("whsec_") && !secret.exists() {
         anyhow::bail!("webhooks.{name}.secret looks like a secret; put it in a file, and set the file's path here");
@@ -55,7 +59,9 @@ fn webhook(name: &str, config::Webhook { url, secret, ca }: &config::Webhook) ->
         .as_ref()
         .map(|ca| text_file::read_lossy(ca).with_context(|| format!("webhooks.{name}.ca: {}", ca.display())));
     Webhook::new(name, url, secrets, ca.transpose()?.as_deref(), &kindred_client::env::real())
-        .map_err(|cause| anyhow!("webhooks.{name}: {cause}"))
+        .map_err(|cause| anyhow!("webhooks.{name}: {cause}"))?
+        .with_types(types)
+        .map_err(|cause| anyhow!("webhooks.{name}.types: {cause}"))
 }
 
 #[cfg(test)]

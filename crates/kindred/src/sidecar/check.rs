@@ -33,6 +33,7 @@ pub(super) fn service(checker: Checker) -> ChecksServer<ChecksService> {
 #[tonic::async_trait]
 impl Checks for ChecksService {
     async fn check(&self, request: Request<pb::CheckRequest>) -> Result<Response<pb::CheckReply>, Status> {
+        self.0.catch_up().await;
         let pb::CheckRequest { token, holder } = request.into_inner();
         let outcome = if holder.is_empty() {
             let bearer =
@@ -50,6 +51,7 @@ impl Checks for ChecksService {
     }
 
     async fn check_http(&self, request: Request<pb::CheckHttpRequest>) -> Result<Response<pb::CheckHttpReply>, Status> {
+        self.0.catch_up().await;
         let pb::CheckHttpRequest { method, url, authorization, dpop: proofs } = request.get_ref();
         let request = dpop::parse_authorization(authorization).map(|(scheme, token)| dpop::Request {
             method,

@@ -70,6 +70,12 @@ pub(super) struct Checker {
 }
 
 impl Checker {
+    /// Every request awaits this before its check.
+    pub(super) async fn catch_up(&self) {
+        self.gateway.caught_up().await;
+        self.verifier.follow_clock(self.gateway.cluster_time_ms());
+    }
+
     pub(super) fn check(&self, request: &Request<'_>) -> Result<Verdict, dpop::Error> {
         let checked = self.gateway.check_request(&self.verifier, request);
         metrics::record_dpop(checked.as_ref().map(|_| request.scheme).map_err(|error| *error));

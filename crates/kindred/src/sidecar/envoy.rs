@@ -32,6 +32,7 @@ pub(super) fn service(checker: Checker) -> AuthorizationServer<AuthorizationServ
 #[tonic::async_trait]
 impl Authorization for AuthorizationService {
     async fn check(&self, request: Request<pb::CheckRequest>) -> Result<Response<pb::CheckResponse>, Status> {
+        self.0.catch_up().await;
         let http = http_request(request.into_inner());
         let url = dpop::request_url(&http.scheme, &http.host, &http.path);
         let request = authorization(&http).and_then(dpop::parse_authorization).map(|(scheme, token)| dpop::Request {

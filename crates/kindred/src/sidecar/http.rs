@@ -22,6 +22,7 @@ pub(super) async fn serve_checks(listener: Box<dyn Listener>, checker: Checker, 
 }
 
 async fn check(State(checker): State<Checker>, parts: Parts) -> Response {
+    checker.catch_up().await;
     let url = original_url(&parts);
     let request = Request::from_headers(original_method(&parts), &url, &parts.headers);
     let response = authorize(&checker, request.as_ref());

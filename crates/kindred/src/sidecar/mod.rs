@@ -26,7 +26,7 @@ use kindred_cli::connect::{ClusterArgs, RELOAD_INTERVAL};
 use kindred_cli::output::Exit;
 use kindred_cli::process::signals::{self, Hangup};
 use kindred_cli::process::{self, open_files};
-use kindred_client::gateway::{Gateway, Options};
+use kindred_client::gateway::{Gateway, Mode, Options};
 use kindred_wire::net::{Listener, Net, Tcp};
 use kindred_wire::tasks::CriticalTasks;
 use tokio::sync::Notify;
@@ -72,6 +72,9 @@ pub struct Args {
     #[arg(long, value_name = "COUNT", default_value_t = 1_000_000,
           value_parser = clap::value_parser!(u64).range(1_000..=100_000_000))]
     tokens: u64,
+    /// Refuse the tokens of a locked account as STALE. It needs cluster version 4.
+    #[arg(long)]
+    enforce_locks: bool,
     #[command(flatten)]
     dpop: DpopArgs,
     /// Add `cnf.jkt` to introspection responses, for callers that verify DPoP proofs themselves (RFC 9449 §6.2).
@@ -119,7 +122,8 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         tokens_max: usize::try_from(args.tokens)?,
     };
     let nodes = args.nodes.client_over(net.clone())?;
-    let gateway = Gateway::start(&nodes, &env, options).context("--file")?;
+    let mode = if args.enforce_locks { Mode::StrictWithLocks } else { Mode::Strict };
+    let gateway = Gateway::start_as(mode, &nodes, &env, options).context("--file")?;
     let readiness = Readiness { gateway: gateway.clone(), net };
     let checker = Checker { gateway: gateway.clone(), verifier: verifier.clone() };
     let checks = listen_unauthenticated(&args.listen).await?;

@@ -94,6 +94,7 @@ fn unavailable() -> Response {
 /// Serves `POST /introspect`. The caller may pass on the device's proof as `dpop`, with its request as `htm` and `htu`.
 async fn introspect(State(state): State<OauthState>, form: Bytes) -> Response {
     let Some(token) = token(&form) else { return no_token() };
+    state.checker.catch_up().await;
     let proofs = values(&form, "dpop");
     let [method, url] = ["htm", "htu"].map(|name| only(&form, name).unwrap_or_default());
     let scheme = if proofs.is_empty() { Scheme::Bearer } else { Scheme::Dpop };
@@ -123,6 +124,7 @@ async fn introspect(State(state): State<OauthState>, form: Bytes) -> Response {
 
 /// Serves `POST /revoke`, which ends the token's session. An invalid token is not an error (RFC 7009 §2.2).
 async fn revoke(State(state): State<OauthState>, parts: Parts, form: Bytes) -> Response {
+    state.checker.catch_up().await;
     let Some(token) = token(&form) else { return no_token() };
     let refusal = if state.checker.verifier.is_required() || parts.headers.contains_key(PROOF_HEADER) {
         refuse_without_key(&state.checker, &parts, &token)

@@ -27,8 +27,8 @@ impl Readiness {
         if signals::interrupted().now_or_never().is_some() {
             return Answer { why: vec!["shutting down".to_owned()], degraded: Vec::new() };
         }
-        let stale =
-            "keys and revocations are not loaded yet, or no node has been reachable for longer than --failstatic";
+        let stale = "keys and revocations are not loaded yet, or no node has been reachable for longer than \
+                     --failstatic, or the nodes refuse this sidecar, as its log would show";
         let stale = (!self.gateway.status().is_ready).then(|| stale.to_owned());
         Answer { why: stale.into_iter().collect(), degraded: self.net.unready_reason().into_iter().collect() }
     }

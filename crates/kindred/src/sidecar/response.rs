@@ -32,6 +32,8 @@ pub(super) enum Outcome {
     /// With the error's explanation.
     Refused(dpop::Error, String),
     Checked(Verdict),
+    /// The token is stale because of a token floor.
+    BelowFloor,
 }
 
 impl Outcome {
@@ -39,6 +41,9 @@ impl Outcome {
     pub(super) fn of(checker: &Checker, request: Option<&Request<'_>>) -> Self {
         let Some(request) = request else { return Self::NoToken };
         match checker.check(request) {
+            Ok(Verdict::Stale(TokenError::Expired)) if checker.gateway.is_below_floor(request.token) => {
+                Self::BelowFloor
+            }
             Ok(verdict) => Self::Checked(verdict),
             Err(dpop::Error::Overloaded) => Self::Checked(OVERLOADED),
             Err(error) => Self::Refused(error, checker.verifier.explain(request, error)),
@@ -51,6 +56,10 @@ impl Outcome {
             (Self::Checked(verdict), _) => VerdictText::from_verdict(verdict),
             (Self::Refused(error, advice), _) => {
                 VerdictText { verdict: "PROOF_INVALID", reason: error.name(), advice: Cow::Owned(advice.clone()) }
+            }
+            (Self::BelowFloor, _) => {
+                let advice = "the token is from before a lock or a restore; the device must renew it".into();
+                VerdictText { verdict: "STALE", reason: "TOKEN_EPOCH", advice }
             }
             (Self::NoToken, Scheme::Bearer) => no_token("send a token: Authorization: Bearer TOKEN"),
             (Self::NoToken, Scheme::Dpop) => {
@@ -68,11 +77,13 @@ impl Outcome {
         match self {
             Self::NoToken => Some(start()),
             Self::Refused(error, advice) => Some(error.challenge_with(advice)),
-            Self::Checked(Verdict::SignedOut(_) | Verdict::Stale(_) | Verdict::Malformed(_)) => Some(format!(
-                "{}, error=\"invalid_token\", error_description=\"{}\"",
-                start(),
-                self.text(scheme).advice
-            )),
+            Self::BelowFloor | Self::Checked(Verdict::SignedOut(_) | Verdict::Stale(_) | Verdict::Malformed(_)) => {
+                Some(format!(
+                    "{}, error=\"invalid_token\", error_description=\"{}\"",
+                    start(),
+                    self.text(scheme).advice
+                ))
+            }
             Self::Checked(Verdict::Valid(_) | Verdict::Suspended { .. } | Verdict::Undetermined { .. }) => None,
         }
     }
@@ -142,6 +153,7 @@ fn from_outcome(outcome: &Outcome, scheme: Scheme) -> AuthResponse {
         }
         Outcome::Checked(Verdict::SignedOut(_) | Verdict::Stale(_) | Verdict::Malformed(_))
         | Outcome::NoToken
+        | Outcome::BelowFloor
         | Outcome::Refused(..) => deny(StatusCode::UNAUTHORIZED, &text),
     };
     response.headers.extend(outcome.challenge(scheme).map(|challenge| ("www-authenticate", challenge)));

@@ -95,7 +95,7 @@ impl Rebuild<'_> {
         let Some(shard) = map.directory(account) else { return Ok(None) };
         let found = self.view(shard)?.get(&Key::Directory(account.clone()))?;
         let entry = match found {
-            Some(Record::Directory(entry)) => Some(entry),
+            Some(Record::Directory(entry)) if entry.state != DirectoryState::Unclaimed => Some(entry),
             _ => None,
         };
         Ok(Some((shard, entry)))
@@ -163,7 +163,7 @@ impl Rebuild<'_> {
         }
         let Some((directory, entry)) = self.directory_entry(map, id)? else { return Ok(()) };
         let is_outdated = entry.as_ref().is_none_or(|entry| match entry.state {
-            DirectoryState::Claimed => true,
+            DirectoryState::Unclaimed | DirectoryState::Claimed => true,
             DirectoryState::Home { home_epoch: known } => known < home_epoch,
             DirectoryState::Deleted | DirectoryState::Lost => false,
         });
@@ -172,7 +172,13 @@ impl Rebuild<'_> {
         }
         // An import adopts the claim id of a lost account.
         let claim = entry.map_or(ClaimId([0; ClaimId::LEN]), |entry| entry.claim);
-        let entry = DirectoryEntry { account: id.clone(), claim, home, state: DirectoryState::Home { home_epoch } };
+        let entry = DirectoryEntry {
+            account: id.clone(),
+            claim,
+            home,
+            state: DirectoryState::Home { home_epoch },
+            logins_revoked_wall_ms: 0,
+        };
         self.change(directory, &[(Key::Directory(id.clone()), Some(Record::Directory(entry)))])
     }
 
@@ -273,6 +279,7 @@ impl Rebuild<'_> {
                 is_compact: false,
                 event_retention_ms: self.event_retention_ms(),
                 commands,
+                is_version_4: self.is_version_4(),
             },
         )
     }
@@ -287,7 +294,7 @@ impl Rebuild<'_> {
         set_version: u64,
     ) -> Result<(), Error> {
         if let Some((_, home_epoch, latest)) = self.newest_copy(map, account)?.filter(|(.., latest)| *latest != home) {
-            self.change(shard, &[(Key::Deleted(account.clone()), None)])?;
+            self.change(shard, &[Key::Deleted, Key::LoginsRevoked].map(|key| (key(account.clone()), None)))?;
             return self.replace_with_forwarding(shard, account, ForwardingRecord { home: latest, home_epoch });
         }
         let Some((directory, entry)) = self.directory_entry(map, account)? else { return Ok(()) };
@@ -297,13 +304,19 @@ impl Rebuild<'_> {
             return Ok(());
         }
         let claim = entry.map_or(ClaimId([0; ClaimId::LEN]), |entry| entry.claim);
-        let entry = DirectoryEntry { account: account.clone(), claim, home, state: DirectoryState::Deleted };
+        let entry = DirectoryEntry {
+            account: account.clone(),
+            claim,
+            home,
+            state: DirectoryState::Deleted,
+            logins_revoked_wall_ms: 0,
+        };
         self.change(directory, &[(Key::Directory(account.clone()), Some(Record::Directory(entry)))])
     }
 
     fn check_missing(&mut self, map: &ShardMap, entry: DirectoryEntry) -> Result<(), Error> {
         let Some(shard) = map.account(entry.home, &entry.account) else { return Ok(()) };
-        if matches!(entry.state, DirectoryState::Deleted | DirectoryState::Lost)
+        if matches!(entry.state, DirectoryState::Unclaimed | DirectoryState::Deleted | DirectoryState::Lost)
             || self.view(shard)?.get(&Key::Account(entry.account.clone()))?.is_some()
         {
             return Ok(());
@@ -332,6 +345,6 @@ impl Rebuild<'_> {
 fn home_entry(account: &Account, home: RegionIndex) -> Change {
     let id = account.id.clone();
     let state = DirectoryState::Home { home_epoch: account.home_epoch };
-    let entry = DirectoryEntry { account: id.clone(), claim: account.claim, home, state };
+    let entry = DirectoryEntry { account: id.clone(), claim: account.claim, home, state, logins_revoked_wall_ms: 0 };
     (Key::Directory(id), Some(Record::Directory(entry)))
 }

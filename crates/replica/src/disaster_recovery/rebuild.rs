@@ -147,6 +147,10 @@ impl<'a> Rebuild<'a> {
         if self.identity.format.version >= ClusterVersion::EVENTS { EVENT_RETENTION_MS_DEFAULT } else { 0 }
     }
 
+    pub(super) fn is_version_4(&self) -> bool {
+        self.identity.format.version >= ClusterVersion::ACCESS_REVOCATION
+    }
+
     /// Stages a shard whose records have been written to the first generation.
     pub(crate) fn adopt(
         &mut self,

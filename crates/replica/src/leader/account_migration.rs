@@ -202,7 +202,7 @@ impl MigrationDriver<'_> {
             DirectoryState::Home { home_epoch } => home_epoch >= self.home_epoch && entry.home != here,
             // Deleted after it left: a migrating account cannot be deleted here.
             DirectoryState::Deleted => true,
-            DirectoryState::Claimed | DirectoryState::Lost => false,
+            DirectoryState::Unclaimed | DirectoryState::Claimed | DirectoryState::Lost => false,
         };
         if !has_left {
             let shard = self.replica.shard().0;

@@ -99,7 +99,13 @@ mod tests {
         let claim = ClaimId([1; 16]);
         let home = RegionIndex(1);
         let state = DirectoryState::Claimed;
-        Ok(Answer::Directory(known.then_some(DirectoryEntry { account, claim, home, state })))
+        Ok(Answer::Directory(known.then_some(DirectoryEntry {
+            account,
+            claim,
+            home,
+            state,
+            logins_revoked_wall_ms: 0,
+        })))
     }
 
     async fn deliver_notice(

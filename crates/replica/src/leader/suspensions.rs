@@ -161,7 +161,13 @@ mod tests {
         let pending = (AccountId::new(b"ann").unwrap(), ENDED.session, unlink);
         let claim = ClaimId([5; 16]);
         let state = DirectoryState::Home { home_epoch: 1 };
-        let entry = DirectoryEntry { account: pending.0.clone(), claim, home: RegionIndex(0), state };
+        let entry = DirectoryEntry {
+            account: pending.0.clone(),
+            claim,
+            home: RegionIndex(0),
+            state,
+            logins_revoked_wall_ms: 0,
+        };
         let epoch = |auth_epoch| Rejection::EpochChanged { auth_epoch };
         for (refusal, expected) in [
             (epoch(5), UnlinkOutcome::Refused),

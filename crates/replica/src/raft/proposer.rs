@@ -159,6 +159,7 @@ impl Proposer {
                 && self.identity.has_feature(Feature::LinkingPolicies),
             event_retention_ms: if records_events { self.event_retention_ms } else { 0 },
             commands,
+            is_version_4: self.identity.cluster_has_reached(ClusterVersion::ACCESS_REVOCATION),
         })
     }
 }

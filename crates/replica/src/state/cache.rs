@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use kindred_core::account::event_log::EventBatch;
+use kindred_core::account::event_log::{EventBatch, HeldEvent};
 use kindred_core::account::suspension::Suspension;
 use kindred_core::id::{AccountId, Digest, PublicKey, SessionId, TicketId};
 use kindred_core::model::{Account, Deletion, RevocationBatch, Stub, Ticket, TicketOutcome, TicketState, Tombstone};
@@ -281,6 +281,10 @@ impl View for CachedView<'_> {
 
     fn events(&self, after: u64, limit: usize) -> Result<Vec<EventBatch>, ReadError> {
         self.stored.events(after, limit)
+    }
+
+    fn held_events(&self, endpoint: Digest, after: u64, limit: usize) -> Result<Vec<HeldEvent>, ReadError> {
+        self.stored.held_events(endpoint, after, limit)
     }
 
     fn suspensions(

@@ -26,6 +26,7 @@ fn large_entry(index: u64) -> LogEntry {
         is_compact: true,
         event_retention_ms: 0,
         commands: vec![tick; 256],
+        is_version_4: false,
     };
     LogEntry { log_id: log_id(1, index), payload: EntryPayload::Normal(Data(encode_entry(&entry))) }
 }

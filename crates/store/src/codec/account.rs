@@ -3,6 +3,7 @@
 use std::mem::take;
 
 use bytes::Bytes;
+use kindred_core::account::access::{Login, TokenFloor};
 use kindred_core::account::account_recovery::{AccountRecovery, AccountRecoveryStep};
 use kindred_core::account::bundle::Bundle;
 use kindred_core::account::suspension::{SignedUnlink, Suspension};
@@ -18,7 +19,7 @@ use super::{Codec, FORMAT, Kind, begin_record, finish_record};
 use crate::proto as pb;
 
 struct_codec! {
-    DirectoryEntry = DirectoryEntry { account, claim, home, state }
+    DirectoryEntry = DirectoryEntry { account, claim, home, state, logins_revoked_wall_ms }
     Session = Session {
         id, seq, device_key, role, device, linked_at_ms, linked_wall_ms, linked_by, ticket, policy_version,
         key_generation, record_version, quarantine_until_ms, pinned, status_index, connection,
@@ -38,7 +39,7 @@ struct_codec! {
     }
     Stub = Stub { session, seq, reason, log_index, status_index }
     Deletion = Deletion { set_version, log_index, at_ms }
-    RevocationBatch = RevocationBatch { previous, at_ms, sessions, status_indexes, notices }
+    RevocationBatch = RevocationBatch { previous, at_ms, sessions, status_indexes, notices, token_floors }
 
     Vec<Suspension> = Suspensions(suspensions)
     Suspension = Suspension { session, since_ms, due_ms, unlink }
@@ -49,6 +50,20 @@ struct_codec! {
     (Digest, SessionId) = KeyHash(hash, session)
     (TicketId, Receipt) = LinkedTicket(ticket, receipt)
 }
+
+value_codec!(Login = (u64, u64), |login| (login.age_ms, login.revoked_wall_ms), |pair, _| Ok(Self::new(
+    pair.0, pair.1
+)));
+value_codec!(
+    u64 = pb::LoginsRevoked,
+    |wall_ms| pb::LoginsRevoked { wall_ms: *wall_ms },
+    |stored, _| Ok(stored.wall_ms)
+);
+value_codec!(
+    TokenFloor = pb::TokenFloor,
+    |it| pb::TokenFloor { account: it.account.to_proto(), auth_epoch: it.auth_epoch, is_lock: it.is_lock },
+    |stored, what| Ok(Self::new(Codec::from_proto(stored.account, what)?, stored.auth_epoch, stored.is_lock))
+);
 
 value_codec!(SharedSession = pb::Session, |session| Session::to_proto(session), |session, what| {
     Session::from_proto(session, what).map(Into::into)
@@ -61,6 +76,7 @@ oneof_codec! {
         Home { home_epoch } as HomeEpoch,
         Deleted,
         Lost,
+        Unclaimed,
     }
 }
 

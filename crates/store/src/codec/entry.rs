@@ -3,7 +3,9 @@
 use kindred_core::state_machine::command::{Command, Decision, Entry, Invocation, Principal};
 
 struct_codec! {
-    Entry = Entry { elapsed_ms, wall_ms, entropy, commands, assigns_status_indexes, is_compact, event_retention_ms }
+    Entry = Entry {
+        elapsed_ms, wall_ms, entropy, commands, assigns_status_indexes, is_compact, event_retention_ms, is_version_4
+    }
     Invocation = Invocation { request, policy_version, principal, command }
 }
 
@@ -23,6 +25,7 @@ oneof_codec! {
         Claim { account, claim, home } = Claim,
         ConfirmClaim { account, claim, home_epoch } = ConfirmClaim,
         MarkDeleted { account, claim } = MarkDeleted,
+        RevokeUnclaimed { account },
 
         // Tickets.
         Open {
@@ -46,13 +49,16 @@ oneof_codec! {
         ReportHandoffs(reports) = HandoffReports,
 
         // Accounts.
-        Register { account, claim, home, device_key, device } = Register,
+        Register {
+            account, claim, home, device_key, device, login: fields!(login_age_ms, logins_revoked_wall_ms)
+        } = Register,
         Install { bundle, claim, home } = Install,
         SetLimit { account, limit } = SetLimit,
         Lock { account, locked } = Lock,
         ReplacePrimary { account, device_key, device, keep_companions, ends } = ReplacePrimary,
         AccountRecovery { account, step } = AccountRecoveryStep,
         SignOutPrimary { account, end_companions, set_version } = SignOutPrimary,
+        RevokeAccess { account, end_companions, set_version } = RevokeAccess,
         Delete { account, set_version } = Delete,
 
         // Sessions.
@@ -74,6 +80,7 @@ oneof_codec! {
         Registry(step),
         Repair(step),
         SaveWebhook { name, progress } = Webhook,
+        HoldEvents { name, progress, events } = HoldEvents,
         MoveHome { account, to } = MoveHome,
         Move(step) as MoveStep,
         Transfer(step),

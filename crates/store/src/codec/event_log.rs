@@ -1,7 +1,8 @@
 //! The event log and the progress of webhooks.
 
 use kindred_core::account::event_log::{
-    AccountEvent, EventBatch, EventKind, EventPage, EventPosition, SessionSummary, WebhookProgress, Webhooks,
+    AccountEvent, EventBatch, EventKind, EventPage, EventPosition, HeldEvent, HeldSummary, SessionSummary,
+    WebhookProgress, Webhooks,
 };
 
 use super::Codec;
@@ -10,11 +11,24 @@ use crate::proto as pb;
 struct_codec! {
     EventPosition = EventPosition { number, wall_ms }
     EventBatch = EventBatch { position, previous, events }
-    AccountEvent = AccountEvent { account, sequence, set_version, kind }
+    AccountEvent = AccountEvent { account, sequence, set_version, generation, kind }
     SessionSummary = SessionSummary { id, role, device }
     EventPage = EventsAnswer { last, batches }
-    WebhookProgress = WebhookProgress { version, cursor, saved_wall_ms, oldest_wall_ms, error }
+    WebhookProgress = WebhookProgress {
+        version, cursor, saved_wall_ms, oldest_wall_ms, error, held: fields!(last_held, set_aside, is_disabled)
+    }
+    HeldEvent = HeldEvent(number, record)
 }
+
+value_codec!(
+    HeldSummary = (u64, u64, bool),
+    |held| (held.last_number, held.set_aside, held.is_disabled),
+    |stored, _| {
+        let mut held = Self::default();
+        (held.last_number, held.set_aside, held.is_disabled) = stored;
+        Ok(held)
+    }
+);
 
 oneof_codec! {
     EventKind = account_event::Kind, "kind of an event" {
@@ -27,6 +41,8 @@ oneof_codec! {
         RecoveryCancelled { recovery, actor } = RecoveryCancelledEvent,
         LinkRequested(requester),
         HandoffStalled { companion, owner } = HandoffStalledEvent,
+        AccountLocked(actor),
+        AccountUnlocked(actor),
     }
 }
 

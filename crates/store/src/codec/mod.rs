@@ -69,6 +69,7 @@ pub enum Kind {
     Chunk = 11,
     Stub = 40,
     Deleted = 41,
+    LoginsRevoked = 42,
     Shard = 64,
     Directory = 65,
     Account = 66,
@@ -93,6 +94,7 @@ pub enum Kind {
     EventSequence = 236,
     Events = 237,
     Webhooks = 238,
+    HeldEvent = 239,
     Map = 240,
 }
 
@@ -192,6 +194,8 @@ pub fn encode_record(record: &Record) -> Bytes {
         Record::EventSequence(sequence) => write::<pb::EventSequence>(Kind::EventSequence, sequence),
         Record::Events(batch) => write::<pb::EventBatch>(Kind::Events, batch),
         Record::Webhooks(all) => write::<pb::Webhooks>(Kind::Webhooks, all),
+        Record::HeldEvent(event) => wrap_record(Kind::HeldEvent, event),
+        Record::LoginsRevoked(wall_ms) => write::<pb::LoginsRevoked>(Kind::LoginsRevoked, wall_ms),
         Record::Map(map) => write::<pb::ShardMap>(Kind::Map, map),
     }
 }
@@ -231,6 +235,10 @@ pub fn decode_record(key: &Key, bytes: &Bytes) -> Result<Record, Malformed> {
         }
         Key::Events(_) => Record::Events(read::<pb::EventBatch, _>(Kind::Events, bytes, "events")?),
         Key::Webhooks => Record::Webhooks(read::<pb::Webhooks, _>(Kind::Webhooks, bytes, "webhooks")?),
+        Key::HeldEvent(..) => Record::HeldEvent(unwrap_record(Kind::HeldEvent, bytes)?.into()),
+        Key::LoginsRevoked(_) => {
+            Record::LoginsRevoked(read::<pb::LoginsRevoked, _>(Kind::LoginsRevoked, bytes, "revoked logins")?)
+        }
         Key::Codes(_) => Record::Codes(read::<pb::Codes, _>(Kind::Codes, bytes, "codes")?),
         Key::CodeIndex(..) => Record::CodeIndex(read::<pb::CodeIndex, _>(Kind::CodeIndex, bytes, "code index")?),
         Key::RegionKeys => Record::RegionKeys(read::<pb::RegionKeys, _>(Kind::RegionKeys, bytes, "region keys")?),

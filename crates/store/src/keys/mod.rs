@@ -14,7 +14,7 @@
 //! | Tag | Key fields | One record per | Written by |
 //! |---|---|---|---|
 //! | 1 Shard | none | shard | every entry |
-//! | 2 Directory | account | account claimed here | Claim, ConfirmClaim |
+//! | 2 Directory | account | id claimed or revoked here | Claim, ConfirmClaim, RevokeUnclaimed |
 //! | 3 Account | account | account | account commands, Approve in the home region |
 //! | 4 Tombstone | account, session | ended session, for `TOMBSTONE_TTL_MS` | sign-outs, Install, Tick |
 //! | 5 Change | account, set_version (u64) | change; the last `CHANGES_KEPT` | as Account |
@@ -27,6 +27,7 @@
 //! | 32 KeyIndex | account, device key hash | ended device key, permanent | as Tombstone, Delete; holds a session id |
 //! | 40 Stub | account, session | ended session without a tombstone, permanent | Delete, Tick |
 //! | 41 Deleted | account | deleted account, until its id is registered again | Delete, Register |
+//! | 42 LoginsRevoked | account | revoked id, while it has no account | RevokeAccess, Delete, Register, Install |
 //! | 60 Codes | account | account id with a recent code | code notices, Delete, Tick |
 //! | 61 CodeIndex | account, code digest | typed code, until a minute after its deadline | AttachCode, Tick |
 //! | 130 RegionKeys | none | cluster, in the metadata shard | RegionKeys |
@@ -39,7 +40,8 @@
 //! | 235 Handoff | account, session | handoff, until `HANDOFF_KEPT_MS` after its end | handoffs, sign-outs, Tick |
 //! | 236 EventSequence | account | account id that has had an event, permanent | commands that write events |
 //! | 237 Events | batch number (u64) | batch of events, for the entry's retention | commands that write events, Tick |
-//! | 238 Webhooks | none | cluster, in the metadata shard | SaveWebhook |
+//! | 238 Webhooks | none | cluster, in the metadata shard | SaveWebhook, HoldEvents |
+//! | 239 HeldEvent | endpoint digest, number (u64) | undelivered event before an endpoint's cursor | HoldEvents |
 //! | 240 Map | none | metadata shard, and shard that migrated slots | slot migration |
 //!
 //! # Column `meta`: shard ‖ tag (u8)
@@ -75,6 +77,7 @@ const OUTBOX: u8 = 11;
 const KEY_INDEX: u8 = 32;
 const STUB: u8 = 40;
 const DELETED: u8 = 41;
+const LOGINS_REVOKED: u8 = 42;
 const CODES: u8 = 60;
 const CODE_INDEX: u8 = 61;
 const REGION_KEYS: u8 = 130;
@@ -88,6 +91,7 @@ const HANDOFF: u8 = 235;
 const EVENT_SEQUENCE: u8 = 236;
 const EVENTS: u8 = 237;
 const WEBHOOKS: u8 = 238;
+const HELD_EVENT: u8 = 239;
 const MAP: u8 = 240;
 
 /// The tags of the records that migrate with an account, in key order.
@@ -254,6 +258,8 @@ fn parse_key(reader: &mut KeyReader<'_>) -> Result<Key, Malformed> {
         EVENT_SEQUENCE => Key::EventSequence(reader.account()?),
         EVENTS => Key::Events(reader.u64()?),
         WEBHOOKS => Key::Webhooks,
+        HELD_EVENT => Key::HeldEvent(Digest(reader.array()?), reader.u64()?),
+        LOGINS_REVOKED => Key::LoginsRevoked(reader.account()?),
         HANDOFF => Key::Handoff(reader.account()?, SessionId(reader.array()?)),
         REPLAYED => Key::Replayed(SessionId(reader.array()?)),
         STAGED_PAYLOAD => Key::StagedPayload(reader.account()?),
@@ -287,6 +293,10 @@ fn push_record_key(out: &mut Vec<u8>, key: &Key) {
         Key::Registry => out.push(REGISTRY),
         Key::Map => out.push(MAP),
         Key::Webhooks => out.push(WEBHOOKS),
+        Key::HeldEvent(endpoint, number) => {
+            push_fields(out, HELD_EVENT, None, &[endpoint.as_bytes(), &number.to_be_bytes()])
+        }
+        Key::LoginsRevoked(account) => push_fields(out, LOGINS_REVOKED, Some(account), &[]),
         Key::EventSequence(account) => push_fields(out, EVENT_SEQUENCE, Some(account), &[]),
         Key::Events(number) => push_fields(out, EVENTS, None, &[&number.to_be_bytes()]),
         Key::Directory(account) => push_fields(out, DIRECTORY, Some(account), &[]),

@@ -1,6 +1,6 @@
 //! Half-open key ranges in column `state`.
 
-use kindred_core::id::{AccountId, ShardId};
+use kindred_core::id::{AccountId, Digest, ShardId};
 use kindred_core::state_machine::state::Key;
 
 use super::{
@@ -35,6 +35,12 @@ pub(crate) fn revoked_range(shard: ShardId, generation: u32, after: u64) -> KeyR
 /// Batches of events after the one numbered `after`.
 pub(crate) fn events_range(shard: ShardId, generation: u32, after: u64) -> KeyRange {
     (successor(&state(shard, generation, &Key::Events(after))), kind_range(shard, generation, EVENTS).1)
+}
+
+/// An endpoint's held events after the one numbered `after`.
+pub(crate) fn held_events_range(shard: ShardId, generation: u32, endpoint: Digest, after: u64) -> KeyRange {
+    let past = |number| successor(&state(shard, generation, &Key::HeldEvent(endpoint, number)));
+    (past(after), past(u64::MAX))
 }
 
 pub(crate) fn accounts_range(shard: ShardId, generation: u32, after: Option<&AccountId>) -> KeyRange {

@@ -136,6 +136,7 @@ fn stubs_round_trip() {
         is_compact: false,
         event_retention_ms: 0,
         commands: vec![invocation],
+        is_version_4: false,
     };
     check_entry(entry);
     let before = UnexpectedSession { session: stub.session, seq: stub.seq, state: StoredState::EndedBefore(stub) };

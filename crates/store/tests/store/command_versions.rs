@@ -144,7 +144,16 @@ fn remove_used(message: &DynamicMessage, names: &mut BTreeSet<String>) {
 fn commands() -> Vec<Command> {
     let with_keys = [KeyType::Ed25519, KeyType::P256].map(|key_type| with_device_key(key(key_type))).concat();
     let steps = [account_steps(), registry_steps(), migration_steps()].concat();
-    [samples::commands(), with_keys, ticket_commands(), account_commands(), version_3_commands(), steps].concat()
+    [
+        samples::commands(),
+        with_keys,
+        ticket_commands(),
+        account_commands(),
+        version_3_commands(),
+        crate::access::commands(),
+        steps,
+    ]
+    .concat()
 }
 
 fn version_3_commands() -> Vec<Command> {
@@ -158,7 +167,14 @@ fn version_3_commands() -> Vec<Command> {
     vec![
         Command::Claim { account: account(), claim, home: REGION },
         Command::ConfirmClaim { account: account(), claim, home_epoch: 1 },
-        Command::Register { account: account(), claim, home: REGION, device_key, device: device() },
+        Command::Register {
+            account: account(),
+            claim,
+            home: REGION,
+            device_key,
+            device: device(),
+            login: Default::default(),
+        },
         Command::SignOutPrimary { account: account(), end_companions: true, set_version: 1 },
         recovery(AccountRecoveryStep::Start { device_key, device: device(), end_companions: false, wait_ms: 0 }),
         recovery(AccountRecoveryStep::Approve { recovery: AccountRecoveryId([1; 16]) }),
@@ -196,7 +212,14 @@ fn with_device_key(device_key: PublicKey) -> Vec<Command> {
     let change = |change| stage_account((Key::Change(id(), 5), Record::Change(change)));
     let method = Method::Qr;
     vec![
-        Command::Register { account: id(), claim: CLAIM, home: REGION, device_key, device: device() },
+        Command::Register {
+            account: id(),
+            claim: CLAIM,
+            home: REGION,
+            device_key,
+            device: device(),
+            login: Default::default(),
+        },
         Command::Open {
             ticket: TICKET,
             device_key,

@@ -27,7 +27,13 @@ fn round_trips_and_matches_golden_file() {
     let mut actual = format!("record {}\n", hex(&bytes));
     let account = AccountId::new(b"ann").unwrap();
     let state = DirectoryState::Home { home_epoch: 2 };
-    let entry = DirectoryEntry { account: account.clone(), claim: ClaimId([7; 16]), home: RegionIndex(1), state };
+    let entry = DirectoryEntry {
+        account: account.clone(),
+        claim: ClaimId([7; 16]),
+        home: RegionIndex(1),
+        state,
+        logins_revoked_wall_ms: 0,
+    };
     let records = vec![(Key::Directory(account), Record::Directory(entry))];
     let stage = SlotMigrationStep::Stage(Box::new(SlotBatch { epoch: 4, time_ms: 5, idle_ms: 6, records }));
     for step in [SlotMigrationStep::Decide(map()), stage] {

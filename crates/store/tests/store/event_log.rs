@@ -45,14 +45,22 @@ fn batch(number: u64) -> EventBatch {
         EventKind::LinkRequested(Requester { device: device(), location: "Ghent".into() }),
         EventKind::HandoffStalled { companion: SESSION, owner: Side::Companion },
     ];
-    let event = |(sequence, kind)| AccountEvent { account: account_id(), sequence, set_version: 20, kind };
+    let event =
+        |(sequence, kind)| AccountEvent { account: account_id(), sequence, set_version: 20, kind, generation: None };
     let position = EventPosition { number, ..LAST };
     let previous = EventPosition { number: 1, wall_ms: 2 };
     EventBatch { position, previous, events: (1..).zip(kinds).map(event).collect() }
 }
 
 fn progress() -> WebhookProgress {
-    WebhookProgress { version: 1, cursor: vec![2], saved_wall_ms: 3, oldest_wall_ms: 4, error: "503".into() }
+    WebhookProgress {
+        version: 1,
+        cursor: vec![2],
+        saved_wall_ms: 3,
+        oldest_wall_ms: 4,
+        error: "503".into(),
+        held: Default::default(),
+    }
 }
 
 fn webhooks() -> Webhooks {

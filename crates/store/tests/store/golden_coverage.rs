@@ -9,9 +9,10 @@ use kindred_store::codec::{self, Kind};
 use protox::prost_reflect::{self, DescriptorPool, DynamicMessage, FieldDescriptor, Value};
 
 /// The message in each kind of record. The other kinds do not hold protobuf.
-const RECORDS: [(Kind, &str); 26] = [
+const RECORDS: [(Kind, &str); 27] = [
     (Kind::Stub, "Stub"),
     (Kind::Deleted, "Deletion"),
+    (Kind::LoginsRevoked, "LoginsRevoked"),
     (Kind::Shard, "Shard"),
     (Kind::Directory, "DirectoryEntry"),
     (Kind::Account, "Account"),

@@ -19,7 +19,7 @@ fn key(random: &mut Random) -> Key {
     let ticket = TicketId(id(random));
     let request = RequestId(id(random));
     let account = account(random);
-    match random.below(24) {
+    match random.below(26) {
         0 => Key::Shard,
         1 => Key::Directory(account),
         2 => Key::Account(account),
@@ -63,6 +63,8 @@ fn key(random: &mut Random) -> Key {
         20 => Key::Events(number),
         21 => Key::Webhooks,
         22 => Key::Map,
+        23 => Key::LoginsRevoked(account),
+        24 => Key::HeldEvent(Digest(id(random)), number),
         _ => Key::KeyIndex(account, Digest(id(random))),
     }
 }

@@ -1,6 +1,7 @@
 //! Tests of kindred-store's public API, in one binary to save link time.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+mod access;
 mod account_listing;
 mod account_migration;
 mod account_recovery;

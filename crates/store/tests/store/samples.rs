@@ -182,7 +182,13 @@ pub fn compact_ticket(sessions: u8, replaced: Option<u8>) -> Ticket {
 }
 
 pub fn directory_entry(state: DirectoryState) -> DirectoryEntry {
-    DirectoryEntry { account: account_id(), claim: ClaimId([1; 16]), home: RegionIndex(2), state }
+    DirectoryEntry {
+        account: account_id(),
+        claim: ClaimId([1; 16]),
+        home: RegionIndex(2),
+        state,
+        logins_revoked_wall_ms: 0,
+    }
 }
 
 pub fn ticket_outcomes() -> Vec<TicketOutcome> {
@@ -416,7 +422,14 @@ pub fn commands() -> Vec<Command> {
     vec![
         Command::Claim { account: account.clone(), claim, home: RegionIndex(0) },
         Command::ConfirmClaim { account: account.clone(), claim, home_epoch: 1 },
-        Command::Register { account: account.clone(), claim, home: RegionIndex(1), device_key, device: device.clone() },
+        Command::Register {
+            account: account.clone(),
+            claim,
+            home: RegionIndex(1),
+            device_key,
+            device: device.clone(),
+            login: Default::default(),
+        },
         Command::SetLimit { account: account.clone(), limit: 5 },
         Command::Open {
             ticket,
@@ -497,6 +510,7 @@ pub fn entry(commands: Vec<Invocation>) -> Entry {
         is_compact: false,
         event_retention_ms: 0,
         commands,
+        is_version_4: false,
     }
 }
 
@@ -547,6 +561,7 @@ pub fn revoked() -> RevocationBatch {
         sessions: vec![stub(), Stub { session: SessionId([9; 16]), ..stub() }],
         status_indexes: vec![],
         notices: vec![],
+        token_floors: Vec::new(),
     }
 }
 

@@ -11,14 +11,47 @@ use crate::pb::events::v1 as pb;
 use crate::pb::events::v1::event::Kind;
 use crate::pb::handoff::v1::Party;
 
+macro_rules! type_names {
+    ($($kind:ident = $name:literal,)+) => {
+        /// Every result of [`type_name`].
+        pub const TYPE_NAMES: &[&str] = &[$($name),+];
+
+        /// The `type` of an event in JSON.
+        pub fn type_name(kind: &Kind) -> &'static str {
+            match kind {
+                $(Kind::$kind(_) => $name,)+
+            }
+        }
+    };
+}
+
+type_names! {
+    AccountRegistered = "account.registered",
+    AccountDeleted = "account.deleted",
+    AccountLocked = "account.locked",
+    AccountUnlocked = "account.unlocked",
+    SessionLinked = "session.linked",
+    SessionEnded = "session.ended",
+    PrimaryReplaced = "primary.replaced",
+    RecoveryStarted = "recovery.started",
+    RecoveryCancelled = "recovery.cancelled",
+    LinkRequested = "link.requested",
+    HandoffStalled = "handoff.stalled",
+    Gap = "events.gap",
+}
+
 /// Encodes an event of a batch that was written at `wall_ms`.
-pub fn event(AccountEvent { account, sequence, set_version, kind }: &AccountEvent, wall_ms: u64) -> pb::Event {
+pub fn event(
+    AccountEvent { account, sequence, set_version, generation, kind }: &AccountEvent,
+    wall_ms: u64,
+) -> pb::Event {
     pb::Event {
         id: id(account.as_bytes(), *sequence, wall_ms),
         account: raw(account.as_bytes()),
         sequence: *sequence,
         wall_ms,
         set_version: *set_version,
+        generation: *generation,
         kind: Some(event_kind(kind)),
     }
 }
@@ -39,6 +72,8 @@ fn event_kind(kind: &EventKind) -> Kind {
     match kind {
         EventKind::AccountRegistered(primary) => Kind::AccountRegistered(summary(primary)),
         EventKind::AccountDeleted(by) => Kind::AccountDeleted(author(by)),
+        EventKind::AccountLocked(by) => Kind::AccountLocked(author(by)),
+        EventKind::AccountUnlocked(by) => Kind::AccountUnlocked(author(by)),
         EventKind::SessionLinked { session, approver } => Kind::SessionLinked(pb::SessionLinked {
             session: Some(summary(session)),
             approver: approver.map(|approver| raw(approver.as_bytes())).unwrap_or_default(),

@@ -296,6 +296,7 @@ mod tests {
                     claim: ClaimId([1; 16]),
                     home: RegionIndex(home),
                     state,
+                    logins_revoked_wall_ms: 0,
                 });
                 ReadResult {
                     answer: Answer::Directory(entry),

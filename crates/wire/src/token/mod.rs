@@ -11,7 +11,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use kindred_core::id::{AccountId, Digest, RegionKeyId, SessionId, Signature, hex, unhex};
 use kindred_core::limits::{ACCOUNT_ID_BYTES_MAX, TOKEN_SHORT_TTL_MS, TOKEN_TTL_MS};
-use kindred_core::model::Role;
+use kindred_core::model::{Account, Role};
 use serde::{Deserialize, Serialize};
 
 use crate::pb::session::v1 as pb;
@@ -228,6 +228,12 @@ struct Payload<'a> {
     /// Not `role`, which some frameworks take for a right of the user. Only [`device_role`] reads it.
     #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
     device_role: Option<&'static str>,
+    /// The account's generation. Only [`account_generation`] reads it.
+    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
+    ag: Option<u64>,
+    /// The account's `auth_epoch`, for verifiers that follow token floors.
+    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
+    ae: Option<u64>,
     /// The status list reference. Written but never parsed: Kindred's own verifiers do not use status lists.
     #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
     status: Option<Status>,
@@ -259,6 +265,17 @@ pub fn unsigned(claims: &Claims, issuer: &str, key: &RegionKeyId) -> String {
 
 /// Like [`unsigned`], with the session's role.
 pub fn unsigned_with_role(claims: &Claims, role: Option<Role>, issuer: &str, key: &RegionKeyId) -> String {
+    unsigned_with_account(claims, role, None, issuer, key)
+}
+
+/// Like [`unsigned_with_role`], with the account's generation and epoch.
+pub fn unsigned_with_account(
+    claims: &Claims,
+    role: Option<Role>,
+    account: Option<&Account>,
+    issuer: &str,
+    key: &RegionKeyId,
+) -> String {
     let payload = Payload {
         sid: &hex(claims.session.as_bytes()),
         iss: issuer.into(),
@@ -274,6 +291,8 @@ pub fn unsigned_with_role(claims: &Claims, role: Option<Role>, issuer: &str, key
         rnw: claims.renew_s,
         cnf: Confirmation { jkt: &URL_SAFE_NO_PAD.encode(claims.holder.0) },
         device_role: role.map(role_name),
+        ag: account.map(Account::generation),
+        ae: account.map(|account| account.auth_epoch),
         status: claims.status.clone().map(|status_list| Status { status_list }),
     };
     compact(TYPE, &kid(&claims.region, key), &payload)
@@ -283,6 +302,20 @@ pub fn unsigned_with_role(claims: &Claims, role: Option<Role>, issuer: &str, key
 pub fn device_role(token: &str) -> Option<Role> {
     let payload: serde_json::Value = serde_json::from_slice(&Segments::parse(token)?.payload).ok()?;
     [Role::Primary, Role::Companion].into_iter().find(|role| payload["device_role"] == role_name(*role))
+}
+
+/// The account's generation, from a token that the caller has verified. Tokens from before release 0.4.0 have none.
+pub fn account_generation(token: &str) -> Option<u64> {
+    number_claim(token, "ag")
+}
+
+/// The account's `auth_epoch`, like [`account_generation`].
+pub fn auth_epoch(token: &str) -> Option<u64> {
+    number_claim(token, "ae")
+}
+
+fn number_claim(token: &str, name: &str) -> Option<u64> {
+    serde_json::from_slice::<serde_json::Value>(&Segments::parse(token)?.payload).ok()?[name].as_u64()
 }
 
 fn role_name(role: Role) -> &'static str {

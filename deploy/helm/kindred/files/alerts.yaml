@@ -274,6 +274,13 @@ groups:
         annotations:
           summary: A webhook endpoint has not accepted an event from over five minutes ago.
           runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredwebhookbehind
+      - alert: KindredWebhookRefusing
+        expr: max without (instance, pod) (kindred_frontend_webhook_refused_events) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A webhook endpoint keeps refusing some events.
+          runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredwebhookrefusing
       - alert: KindredWebhookGap
         expr: |-
           sum without (instance, pod, outcome) (

@@ -80,6 +80,8 @@ spec:
             - {{ quote . }}
             {{- end }}
           env:
+            - name: KINDRED_GATEWAY_STATE_FILE
+              value: /var/lib/kindred/gateway/sign-outs
             {{- include "kindred.clientEnv" . | nindent 12 }}
             {{- include "kindred.caEnv" . | indent 12 }}
             {{- include "kindred.env" .Values.otel.env | indent 12 }}
@@ -93,6 +95,8 @@ spec:
           {{- include "kindred.preStop" . | nindent 10 }}
           volumeMounts:
             {{- include "kindred.tlsMounts" . | nindent 12 }}
+            - name: sign-outs
+              mountPath: /var/lib/kindred/gateway
             - name: nonce
               mountPath: /etc/kindred/nonce
               readOnly: true
@@ -105,6 +109,8 @@ spec:
             {{- include "kindred.items" $gateway.extraVolumeMounts | indent 12 }}
       volumes:
         {{- include "kindred.tlsVolumes" (list . "gateway") | nindent 8 }}
+        - name: sign-outs
+          emptyDir: {}
         - name: nonce
           secret:
             secretName: {{ quote $nonceSecret }}

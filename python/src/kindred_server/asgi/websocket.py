@@ -71,7 +71,7 @@ class GuardedSocket:
 
     async def _close_when_refused(self, session: Session) -> None:
         checker = await self._checker()
-        await self._refuse(await checker.state.until_refused(session.id))
+        await self._refuse(await checker.state.until_refused(session))
 
     async def _app_receive(self) -> Message:
         if connect := self._connect:

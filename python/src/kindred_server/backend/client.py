@@ -1,13 +1,14 @@
 """The calls of the backend API."""
 
+import dataclasses
 import re
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import TypeVar
 
 from ..errors import BackendError
-from ..events import EventSession
-from ..fields import Object, field, items
+from ..events import Device, EventSession
+from ..fields import Object, field, items, optional
 from .event_stream import EventStream
 from .nodes import Nodes, Trust, is_unsent, not_kindred
 
@@ -23,9 +24,23 @@ class SessionInfo(EventSession):
 
 
 @dataclass(frozen=True)
+class RecoveryInfo(Device):
+    """A new device's request to replace the primary without its key."""
+
+    id: str
+    end_companions: bool
+    started_at_ms: int
+    ready_in_ms: int
+    """The rest of the waiting period."""
+
+
+@dataclass(frozen=True)
 class SessionList:
     locked: bool
     sessions: list[SessionInfo]
+    recovery: RecoveryInfo | None = None
+    generation: int | None = dataclasses.field(default=None, compare=False)
+    """Like `Session.generation`. A node of release 0.3.0 sends none."""
 
 
 class Backend:
@@ -56,8 +71,21 @@ class Backend:
         body = {"account": account, "reason": reason, "keep_primary": keep_primary}
         return await self._call("sign-out-all", body, _ended)
 
+    async def revoke_access(self, account: str, *, reason: str) -> list[str]:
+        """Call this after a password change. Returns the ids of the sessions that it has ended.
+
+        It voids earlier logins, cancels a pending recovery and ends all companions. It keeps the primary, needs no
+        account and works during an incident.
+        """
+        return await self._call("revoke-access", {"account": account, "reason": reason}, _ended)
+
+    async def cancel_recovery(self, account: str, recovery: str, *, reason: str) -> bool:
+        """Objects on the owner's behalf. Returns False if the recovery had completed, expired or been replaced."""
+        body = {"account": account, "recovery": recovery, "reason": reason}
+        return await self._call("cancel-recovery", body, lambda reply: field(reply, "cancelled", bool))
+
     async def lock(self, account: str, *, reason: str) -> None:
-        """Locks the account. It ends no session, and local token checks do not see it."""
+        """Locks the account. It ends no session, and token checks see it only with `enforce_locks`."""
         await self._call("lock", {"account": account, "reason": reason}, dict)
 
     async def unlock(self, account: str, *, reason: str) -> None:
@@ -98,7 +126,22 @@ def _ended(reply: Object) -> list[str]:
 
 
 def _session_list(reply: Object) -> SessionList:
-    return SessionList(field(reply, "locked", bool), [_session_info(entry) for entry in items(reply, "sessions", dict)])
+    recovery = optional(reply, "recovery", dict)
+    return SessionList(
+        field(reply, "locked", bool),
+        [_session_info(entry) for entry in items(reply, "sessions", dict)],
+        None if recovery is None else _recovery_info(recovery),
+        optional(reply, "generation", int),
+    )
+
+
+def _recovery_info(entry: Object) -> RecoveryInfo:
+    return RecoveryInfo(
+        **{name: field(entry, name, str) for name in ("id", "name", "platform", "app_version")},
+        end_companions=field(entry, "end_companions", bool),
+        started_at_ms=field(entry, "started_at_ms", int),
+        ready_in_ms=field(entry, "ready_in_ms", int),
+    )
 
 
 def _session_info(entry: Object) -> SessionInfo:

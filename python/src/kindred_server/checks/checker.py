@@ -3,7 +3,9 @@
 Anyone can make proofs, so only one that comes with a valid token takes space in the replay cache.
 """
 
+import logging
 import re
+import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
@@ -13,7 +15,11 @@ from .proof import Proof, verify_proof
 from .replay import ReplayCache, proof_id_of
 from .state import State
 from .url import Url
-from .verdict import Session, bad_proof, no_token, wrong_url
+from .verdict import Refusal, Session, bad_proof, no_token, wrong_method, wrong_url
+
+# Anyone can cause the refusal of a WebSocket, so at most one is logged in this time.
+SOCKET_REPORT_INTERVAL_S = 60
+_log = logging.getLogger("kindred_server")
 
 _VISIBLE_ASCII = re.compile(rb"[\t -~]*")
 
@@ -58,6 +64,7 @@ class Checker:
         self.state = state
         self._settings = settings
         self._used = ReplayCache()
+        self._next_report_s = time.monotonic()
 
     def uses_dpop(self, credentials: Credentials | None) -> bool:
         """Whether the client uses DPoP or must, so that the response needs a nonce."""
@@ -85,7 +92,14 @@ class Checker:
 
     def check_socket(self, url: Url, token: str, proof_text: str, challenge: str) -> Session:
         """A connection has one challenge and one attempt, so its proof cannot be replayed."""
-        proof, nonce = self._match_proof("GET", url, token, [proof_text])
+        try:
+            proof, nonce = self._match_proof("GET", url, token, [proof_text])
+        except Refusal as refusal:
+            # A close frame has no room for the advice.
+            if time.monotonic() >= self._next_report_s:
+                self._next_report_s = time.monotonic() + SOCKET_REPORT_INTERVAL_S
+                _log.warning("refused a WebSocket: %s", refusal.advice)
+            raise
         if nonce != challenge:
             raise bad_proof("DPOP_NONCE_UNKNOWN")
         return self.state.check(token, proof.holder)
@@ -102,7 +116,7 @@ class Checker:
             raise bad_proof("DPOP_REPEATED")
         proof = verify_proof(proofs[0])
         if proof.method != method:
-            raise bad_proof("DPOP_METHOD")
+            raise wrong_method(proof.method, method)
         signed = str(Url.parse(proof.url))
         expected = url.expected(self._settings.public_urls)
         if signed not in expected:

@@ -11,6 +11,7 @@ from .clock import Clock
 from .nonce_source import NonceSource
 from .revocations import Revocations
 from .token import KeySet, verify_token
+from .token_floors import TokenFloors
 from .verdict import Refusal, Session, bad_token, undetermined
 
 FAIL_STATIC_MS = 24 * 3_600_000
@@ -23,11 +24,12 @@ _REASON = re.compile("[A-Z0-9_]{1,64}")
 class State:
     """Times are milliseconds on the monotonic clock."""
 
-    def __init__(self, clock: Clock) -> None:
+    def __init__(self, clock: Clock, enforces_locks: bool = False) -> None:
         self.clock = clock
         self.nonce_source = NonceSource(clock)
         self._keys = KeySet("", {})
         self._revocations = Revocations()
+        self._floors = TokenFloors(enforces_locks)
         # The times up to which the least and the most current shard's revocations are complete.
         self._complete_ms = -inf
         self._last_contact_ms = -inf
@@ -37,7 +39,7 @@ class State:
         self._trust_ms = FAIL_STATIC_MS
         # The nodes' wall clock minus the monotonic clock.
         self._wall_offset_ms = 0
-        self._watchers: dict[str, list[asyncio.Event]] = {}
+        self._watchers: dict[str, dict[asyncio.Event, Session]] = {}
 
     @property
     def is_ready(self) -> bool:
@@ -68,6 +70,12 @@ class State:
                     session = field(entry, "id", str)
                     self._revocations.suspend(session, field(line, "source", int), now_ms + unsigned(entry, "keep_ms"))
                     self._notify(session)
+            case "token_floors":
+                for entry in items(line, "accounts", dict):
+                    self._floors.add(entry, now_ms)
+                for session, watchers in self._watchers.items():
+                    if any(map(self._floors.refusal, watchers.values())):
+                        self._notify(session)
             case "checkpoint":
                 self._wall_offset_ms = unsigned(line, "now_ms") - now_ms
                 self.nonce_source.apply(line)
@@ -77,6 +85,7 @@ class State:
                 elif (sync := optional(line, "partial_sync", dict)) is not None:
                     self._record_regions(items(sync, "regions", str), self._record_contact(sync, now_ms))
                 self._revocations.expire(now_ms)
+                self._floors.expire(now_ms)
 
     def distrust(self, trust_ms: int) -> None:
         """Shortens the fail-static period until the next checkpoint, because the cluster is up and ends sessions."""
@@ -93,7 +102,7 @@ class State:
             raise bad_token("TOKEN_KEY") if are_keys_current else undetermined()
         if holder not in (None, claims.holder):
             raise bad_token("TOKEN_HOLDER")
-        if refusal := self.refusal(claims.session.id):
+        if refusal := self.recheck(claims.session):
             raise refusal
         complete_ms = self._region_complete_ms.get(claims.region, self._complete_ms)
         if complete_ms == -inf:
@@ -111,10 +120,14 @@ class State:
             return refusal
         return undetermined() if self._trust_left_ms() <= 0 else None
 
-    async def until_refused(self, session: str) -> Refusal:
+    def recheck(self, session: Session) -> Refusal | None:
+        """Like `refusal`, and also if the token with which the session was checked must be renewed."""
+        return self.refusal(session.id) or self._floors.refusal(session)
+
+    async def until_refused(self, session: Session) -> Refusal:
         changed = asyncio.Event()
         with self._watch(session, changed):
-            while (refusal := self.refusal(session)) is None:
+            while (refusal := self.recheck(session)) is None:
                 changed.clear()
                 with suppress(TimeoutError):
                     async with asyncio.timeout(self._trust_left_ms() / 1000):
@@ -137,16 +150,16 @@ class State:
         return self._last_contact_ms + self._trust_ms - self.clock.monotonic_ms()
 
     @contextmanager
-    def _watch(self, session: str, watcher: asyncio.Event) -> Iterator[None]:
+    def _watch(self, session: Session, watcher: asyncio.Event) -> Iterator[None]:
         """Sets `watcher` after each notice about the session."""
-        watchers = self._watchers.setdefault(session, [])
-        watchers.append(watcher)
+        watchers = self._watchers.setdefault(session.id, {})
+        watchers[watcher] = session
         try:
             yield
         finally:
-            watchers.remove(watcher)
+            del watchers[watcher]
             if not watchers:
-                del self._watchers[session]
+                del self._watchers[session.id]
 
     def _notify(self, session: str) -> None:
         for watcher in self._watchers.get(session, ()):

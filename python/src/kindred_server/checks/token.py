@@ -4,7 +4,7 @@ import re
 from dataclasses import dataclass
 from urllib.parse import quote, unquote_to_bytes
 
-from ..fields import Object, field, items, parse_object, unsigned
+from ..fields import Object, field, items, optional, parse_object, unsigned
 from . import jose
 from .verdict import Role, Session, bad_token
 
@@ -66,7 +66,7 @@ def _verify(token: str, keys: KeySet) -> Claims | None:
 
     jose.decode(token_id, 16)
     jose.decode(holder, 32)
-    account = _account(subject)
+    account = parse_subject(subject)
     if not re.fullmatch("[0-9a-f]{32}", session):
         raise ValueError("sid is not a session id")
     if audience not in ("kindred-edge", "kindred-jwt-only"):
@@ -76,7 +76,9 @@ def _verify(token: str, keys: KeySet) -> Claims | None:
     if audience != "kindred-edge":
         raise bad_token("TOKEN_AUDIENCE")
     role = next((role for role in _ROLES if role == claims.get("device_role")), None)
-    return Claims(Session(account, session, role), region, numbers["exp"], holder)
+    generation = optional(claims, "ag", int)
+    checked = Session(account, session, role, generation=generation, auth_epoch=optional(claims, "ae", int) or 0)
+    return Claims(checked, region, numbers["exp"], holder)
 
 
 def _key_id(encoded: bytes) -> str:
@@ -89,7 +91,7 @@ def _key_id(encoded: bytes) -> str:
     return kid
 
 
-def _account(subject: str) -> str:
+def parse_subject(subject: str) -> str:
     account = unquote_to_bytes(subject)
     if not 1 <= len(account) <= ACCOUNT_BYTES_MAX or quote(account, safe="!$&'()*+,;=@") != subject:
         raise ValueError("sub is not the canonical spelling of an account id")

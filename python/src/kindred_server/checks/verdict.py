@@ -1,9 +1,11 @@
 """The results of a check, in the sidecar's words. No advice contains a character that needs escaping in a header."""
 
-from dataclasses import dataclass
+import re
+from dataclasses import dataclass, field
 from typing import Literal
 
 QUOTED_URL_CHARS_MAX = 200
+QUOTED_METHOD_CHARS_MAX = 16
 
 Role = Literal["primary", "companion"]
 Verdict = Literal["NO_TOKEN", "PROOF_INVALID", "MALFORMED", "STALE", "SIGNED_OUT", "SUSPENDED", "UNDETERMINED"]
@@ -19,6 +21,10 @@ class Session:
     """32 hexadecimal digits."""
     role: Role | None
     """None if a node of release 0.2.0 or earlier issued the token."""
+    generation: int | None = field(default=None, compare=False, kw_only=True)
+    """Tells apart the accounts of a reused id. It is 0 for the first. Tokens from before release 0.4.0 have none."""
+    auth_epoch: int = field(default=0, compare=False, kw_only=True, repr=False)
+    """Dates the token, so that a later lock can end a WebSocket or a watch."""
 
 
 class Refusal(Exception):
@@ -40,6 +46,7 @@ _TOKEN_ADVICE = {
     "TOKEN_REGION": f"the token was not signed by its home region; {_RENEW}",
     "TOKEN_HOLDER": "the token is bound to another device; the device must renew its own token",
     "TOKEN_EXPIRED": f"the token has expired; {_RENEW}",
+    "TOKEN_EPOCH": f"the token is from before a lock or a restore; {_RENEW}",
     "TOKEN_KEY": f"the token's signing key is no longer published; {_RENEW}",
 }
 
@@ -51,7 +58,6 @@ _PROOF_ADVICE = {
     "DPOP_SIGNATURE": (
         "the DPoP proof's signature is wrong; sign with the key in its jwk, and for ES256 send r and s, not DER"
     ),
-    "DPOP_METHOD": "the DPoP proof is for another method; set htm to the method of the request",
     "DPOP_TOKEN_HASH": "the DPoP proof is not for this token; set ath to the token's SHA-256 hash in base64url",
     "DPOP_NONCE_MISSING": f"the DPoP proof has no nonce; {_SIGN_AGAIN}",
     "DPOP_NONCE_STALE": f"the DPoP nonce has expired; {_SIGN_AGAIN}",
@@ -66,7 +72,11 @@ def no_token(uses_dpop: bool) -> Refusal:
 
 
 def bad_token(reason: str) -> Refusal:
-    return Refusal("STALE" if reason in ("TOKEN_EXPIRED", "TOKEN_KEY") else "MALFORMED", reason, _TOKEN_ADVICE[reason])
+    return Refusal(
+        "STALE" if reason in ("TOKEN_EXPIRED", "TOKEN_KEY", "TOKEN_EPOCH") else "MALFORMED",
+        reason,
+        _TOKEN_ADVICE[reason],
+    )
 
 
 def bad_proof(reason: str) -> Refusal:
@@ -79,6 +89,12 @@ def wrong_url(signed: str, expected: list[str]) -> Refusal:
     cause = f"the DPoP proof is for {seen}, but the request is for {wanted}"
     advice = f"{cause}; if a proxy changes the URL, configure the server's public URL"
     return Refusal("PROOF_INVALID", "DPOP_URL", advice)
+
+
+def wrong_method(signed: str, expected: str) -> Refusal:
+    seen, wanted = (re.sub("[^A-Za-z]", "", text)[:QUOTED_METHOD_CHARS_MAX] for text in (signed, expected))
+    advice = f"the DPoP proof is for {seen}, but the request is for {wanted}; set htm to the method of the request"
+    return Refusal("PROOF_INVALID", "DPOP_METHOD", advice)
 
 
 def malformed_proof(cause: str) -> Refusal:

@@ -19,6 +19,11 @@ export interface SignOutAllRequest extends AccountChange {
   keepPrimary?: boolean;
 }
 
+export interface CancelRecoveryRequest extends AccountChange {
+  /** From `listSessions` or a `recovery.started` event. */
+  recovery: string;
+}
+
 export interface EndedSessions {
   /** The ids of the sessions that this call ended. */
   sessions: string[];
@@ -36,9 +41,21 @@ export interface ListedSession {
   lastSeenAtMs: number;
 }
 
+/** A request to replace the primary without its key. The name, platform and app version are the new device's. */
+export interface ListedRecovery extends Pick<ListedSession, 'id' | 'name' | 'platform' | 'appVersion'> {
+  endCompanions: boolean;
+  /** Unix time. */
+  startedAtMs: number;
+  /** The rest of the waiting period. */
+  readyInMs: number;
+}
+
 export interface AccountSessions {
   locked: boolean;
   sessions: ListedSession[];
+  recovery?: ListedRecovery;
+  /** As in `Session`. A node of release 0.3.0 sends none. */
+  generation?: number;
 }
 
 interface SessionJson extends Pick<ListedSession, 'id' | 'role' | 'name' | 'platform'> {
@@ -47,12 +64,24 @@ interface SessionJson extends Pick<ListedSession, 'id' | 'role' | 'name' | 'plat
   last_seen_at_ms: number;
 }
 
+interface RecoveryJson extends Pick<SessionJson, 'id' | 'name' | 'platform' | 'app_version'> {
+  end_companions: boolean;
+  started_at_ms: number;
+  ready_in_ms: number;
+}
+
+function toRecovery({ id, name, platform, app_version: appVersion, ...recovery }: RecoveryJson): ListedRecovery {
+  const { end_companions: endCompanions, started_at_ms: startedAtMs, ready_in_ms: readyInMs } = recovery;
+  return { id, name, platform, appVersion, endCompanions, startedAtMs, readyInMs };
+}
+
 export function toAccountSessions(reply: JsonObject): AccountSessions {
   const sessions = (reply.sessions as SessionJson[]).map(({ id, role, name, platform, ...session }) => {
     const { app_version: appVersion, linked_at_ms: linkedAtMs, last_seen_at_ms: lastSeenAtMs } = session;
     return { id, role, name, platform, appVersion, linkedAtMs, lastSeenAtMs };
   });
-  return { locked: reply.locked === true, sessions };
+  const recovery = reply.recovery ? toRecovery(reply.recovery as RecoveryJson) : undefined;
+  return { locked: reply.locked === true, sessions, recovery, generation: reply.generation as number | undefined };
 }
 
 export function toEndedSessions(reply: JsonObject): EndedSessions {

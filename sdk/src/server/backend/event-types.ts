@@ -24,6 +24,8 @@ export interface AccountEventData {
   account_hex?: string;
   /** Orders the events of one account. */
   sequence: number;
+  /** As in `Session`. Events from before cluster version 4 have none. */
+  generation?: number;
 }
 
 export interface MembershipEventData extends AccountEventData {
@@ -34,6 +36,8 @@ export interface MembershipEventData extends AccountEventData {
 export interface EventData {
   'account.registered': MembershipEventData & { session: EventSession };
   'account.deleted': MembershipEventData & { actor: EventActor };
+  'account.locked': AccountEventData & { actor: EventActor };
+  'account.unlocked': AccountEventData & { actor: EventActor };
   'session.linked': MembershipEventData & { session: EventSession; approver: string | null };
   'session.ended': MembershipEventData & { session: EventSession; reason: string; actor: EventActor };
   'primary.replaced': MembershipEventData & { session: EventSession };

@@ -20,15 +20,25 @@ export interface Checkpoint {
   nonce_keys?: string[];
 }
 
+export interface TokenFloor {
+  sub: string;
+  auth_epoch: number;
+  lock: boolean;
+  keep_ms: number;
+}
+
 export type FeedLine =
   | { type: 'keys'; issuer: string; keys: JWK[] }
   | { type: 'revoked'; sessions: { id: string; reason: string; keep_ms: number }[] }
   | { type: 'suspended'; source: number; sessions: { id: string; keep_ms: number }[] }
+  | { type: 'token_floors'; accounts: TokenFloor[] }
   | Checkpoint;
 
 const isList = (list: unknown, isItem: (item: JsonObject) => boolean) =>
   Array.isArray(list) && list.every((item) => isObject(item) && isItem(item));
 const isNotice = ({ id, keep_ms }: JsonObject) => typeof id === 'string' && isUnsigned(keep_ms);
+const isFloor = ({ sub, auth_epoch, lock, keep_ms }: JsonObject) =>
+  typeof sub === 'string' && typeof lock === 'boolean' && isUnsigned(auth_epoch) && isUnsigned(keep_ms);
 /** The reason goes into a header and a close frame. */
 const hasReason = ({ reason }: JsonObject) => typeof reason === 'string' && /^\w{1,64}$/.test(reason);
 const isSync = (sync: unknown) => isObject(sync) && isUnsigned(sync.oldest_age_ms) && isUnsigned(sync.newest_age_ms);
@@ -44,6 +54,7 @@ const SHAPES = new Map<unknown, (line: JsonObject) => boolean>([
   ['keys', ({ issuer, keys }) => typeof issuer === 'string' && isList(keys, () => true)],
   ['revoked', ({ sessions }) => isList(sessions, (session) => isNotice(session) && hasReason(session))],
   ['suspended', ({ source, sessions }) => isUnsigned(source) && isList(sessions, isNotice)],
+  ['token_floors', ({ accounts }) => isList(accounts, isFloor)],
   ['checkpoint', isCheckpoint],
 ]);
 

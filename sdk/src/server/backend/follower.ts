@@ -9,8 +9,8 @@ import { Pauses } from './pauses.js';
 import { isRejection, lost, reconnectDelayMs, type Transport } from './transport.js';
 
 export interface FollowerListeners {
-  /** Called with sessions that may have been revoked or suspended. */
-  onSessions: (ids: string[]) => void;
+  /** Called with sessions that may have been revoked or suspended, and without ids if any may be affected. */
+  onSessions: (ids?: string[]) => void;
   onError: (error: KindredError) => void;
 }
 
@@ -105,9 +105,9 @@ export class Follower {
           const ageMs = isIdle || !isFirst ? sync?.newest_age_ms : sync?.oldest_age_ms;
           if (ageMs !== undefined && ageMs <= PAUSE_MS_MIN) this.#pauses?.release();
           isIdle = true;
-        } else if ('sessions' in line) {
+        } else if (line.type !== 'keys') {
           isIdle = false;
-          this.#listeners.onSessions(line.sessions.map(({ id }) => id));
+          this.#listeners.onSessions('sessions' in line ? line.sessions.map(({ id }) => id) : undefined);
           // The first response may hold snapshots of any length, which another node would send from their start.
           if (isFirst) [arrivedMs, isCatchingUp] = [performance.now(), true];
         }

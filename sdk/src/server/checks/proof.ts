@@ -5,7 +5,7 @@ import { isObject, type JsonObject, parseObject } from '../json.js';
 import { JTI_BYTES_MAX, PROOF_BYTES_MAX } from '../limits.js';
 import { decode, isSignedBy, split } from './jws.js';
 import { expectedUrls, normalizeUrl } from './url.js';
-import { badProof, isRefusal, malformedProof, type Refusal, wrongUrl } from './verdict.js';
+import { badProof, isRefusal, malformedProof, type Refusal, wrongMethod, wrongUrl } from './verdict.js';
 
 /** The members of a JWK that hold private or symmetric key material (RFC 7518 §6). */
 const PRIVATE_MEMBERS = ['d', 'p', 'q', 'dp', 'dq', 'qi', 'oth', 'k'];
@@ -41,7 +41,7 @@ export async function verifyProof(proof: string, expected: Expected): Promise<Pr
   if (typeof htu !== 'string') return malformedProof('htu must be the URL of the request');
   if (typeof iat !== 'number') return malformedProof('iat must be a number of seconds since 1970');
   if (!parts.signature || !(await isSignedBy(proof, signer.key))) return badProof('DPOP_SIGNATURE');
-  if (htm !== expected.method) return badProof('DPOP_METHOD');
+  if (htm !== expected.method) return wrongMethod(htm, expected.method);
   const signedUrl = normalizeUrl(htu);
   const urls = expectedUrls(expected.url, expected.publicUrls);
   if (!signedUrl || !urls.includes(signedUrl)) return wrongUrl(signedUrl, urls);

@@ -4,6 +4,7 @@ import type { Checkpoint, FeedLine } from '../backend/feed-lines.js';
 import { EXPIRY_LEEWAY_S, FAIL_STATIC_MS, KEYS_CURRENT_MS } from '../limits.js';
 import type { Clock } from './clock.js';
 import { NonceSource } from './nonce-source.js';
+import { TokenFloors } from './token-floors.js';
 import { type KeySet, verifyToken } from './token.js';
 import { badToken, isRefusal, type Outcome, type Refusal, signedOut, SUSPENDED, UNDETERMINED } from './verdict.js';
 
@@ -13,6 +14,7 @@ const SWEEP_INTERVAL_MS = 600_000;
 /** Times are on the monotonic clock. The local wall clock is never used. */
 export class SessionState {
   readonly nonceSource: NonceSource;
+  readonly floors: TokenFloors;
   readonly #clock: Clock;
   readonly #revoked = new Map<string, { reason: string; untilMs: number }>();
   /** For each session, when each source's notice ends. */
@@ -30,7 +32,8 @@ export class SessionState {
   /** How long after the last contact sessions are accepted. */
   #trustMs = FAIL_STATIC_MS;
 
-  constructor(clock: Clock) {
+  constructor(clock: Clock, enforcesLocks = false) {
+    this.floors = new TokenFloors(enforcesLocks);
     this.#clock = clock;
     this.nonceSource = new NonceSource(clock);
   }
@@ -56,7 +59,7 @@ export class SessionState {
       return token.reason === 'TOKEN_KEY' && this.#contactAgeMs > KEYS_CURRENT_MS ? UNDETERMINED : token;
     }
     if (holder !== undefined && holder !== token.holder) return badToken('TOKEN_HOLDER');
-    const refusal = this.refusalOf(token.session.id);
+    const refusal = this.refusalOf(token.session.id) ?? this.floors.check(token);
     if (refusal) return refusal;
     const completeMs = this.#regionCompleteMs.get(token.region) ?? this.#completeMs;
     if (completeMs === -Infinity) return UNDETERMINED;
@@ -90,6 +93,8 @@ export class SessionState {
           this.#suspended.set(id, notices.set(line.source, nowMs + keep_ms));
         }
         return;
+      case 'token_floors':
+        return line.accounts.forEach((floor) => this.floors.raise(floor, nowMs));
       case 'checkpoint':
         return this.#applyCheckpoint(line, nowMs);
     }
@@ -148,6 +153,7 @@ export class SessionState {
 
   #sweep(nowMs: number): void {
     this.#sweptMs = nowMs;
+    this.floors.sweep(nowMs);
     for (const [id, { untilMs }] of this.#revoked) if (untilMs <= nowMs) this.#revoked.delete(id);
     for (const id of this.#suspended.keys()) if (!this.#isSuspended(id)) this.#suspended.delete(id);
   }

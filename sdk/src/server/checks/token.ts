@@ -21,6 +21,7 @@ export interface Token {
   session: Session;
   region: string;
   expiresS: number;
+  epoch: number;
   /** The thumbprint of the device key. */
   holder: string;
 }
@@ -46,16 +47,17 @@ export async function verifyToken(token: string, { issuer, keys }: KeySet): Prom
   if (claims.hr !== kid.slice(0, kid.lastIndexOf('.'))) return badToken('TOKEN_REGION');
   const role = (['primary', 'companion'] as const).find((known) => known === claims.device_role);
   return {
-    session: { account, id: claims.sid, role },
+    session: { account, id: claims.sid, role, ...(isUnsigned(claims.ag) && { generation: claims.ag }) },
     region: claims.hr,
     expiresS: claims.exp,
+    epoch: isUnsigned(claims.ae) ? claims.ae : 0,
     holder: claims.cnf.jkt,
   };
 }
 
 const TEXTS = ['sid', 'iss', 'aud', 'client_id', 'jti', 'sub', 'hr'] as const;
 const NUMBERS = ['sv', 'gen', 'iat', 'exp', 'rnw'] as const;
-type Claims = Record<(typeof TEXTS)[number], string> & { exp: number; cnf: { jkt: string }; device_role?: unknown };
+type Claims = Record<(typeof TEXTS)[number], string> & { exp: number; cnf: { jkt: string } } & JsonObject;
 
 function hasClaims(claims: JsonObject): claims is Claims {
   const texts = [...TEXTS.map((name) => claims[name]), isObject(claims.cnf) && claims.cnf.jkt];

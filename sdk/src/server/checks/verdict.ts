@@ -1,6 +1,6 @@
 // The results of a check, in the words of the sidecar. Advice is quoted in headers without escaping, so it holds
-// nothing from the request but normalized URLs.
-import { QUOTED_URL_CHARS_MAX } from '../limits.js';
+// nothing from the request but letters and normalized URLs.
+import { QUOTED_METHOD_CHARS_MAX, QUOTED_URL_CHARS_MAX } from '../limits.js';
 
 export type Role = 'primary' | 'companion';
 
@@ -12,6 +12,8 @@ export interface Session {
   readonly id: string;
   /** Undefined for a token that a node of release 0.2.0 issued. */
   readonly role: Role | undefined;
+  /** Tells apart the accounts of a reused id. It is 0 for the first. Tokens from before release 0.4.0 have none. */
+  readonly generation?: number;
 }
 
 export interface Refusal {
@@ -33,6 +35,7 @@ const TOKEN_ADVICE = {
   TOKEN_REGION: 'the token was not signed by its home region; the device must renew it',
   TOKEN_HOLDER: 'the token is bound to another device; the device must renew its own token',
   TOKEN_EXPIRED: 'the token has expired; the device must renew it',
+  TOKEN_EPOCH: 'the token is from before a lock or a restore; the device must renew it',
   TOKEN_KEY: "the token's signing key is no longer published; the device must renew it",
 };
 
@@ -43,7 +46,6 @@ const PROOF_ADVICE = {
   DPOP_REPEATED: 'the request has more than one DPoP proof; send exactly one',
   DPOP_SIGNATURE:
     "the DPoP proof's signature is wrong; sign with the key in its jwk, and for ES256 send r and s, not DER",
-  DPOP_METHOD: 'the DPoP proof is for another method; set htm to the method of the request',
   DPOP_TOKEN_HASH: "the DPoP proof is not for this token; set ath to the token's SHA-256 hash in base64url",
   DPOP_NONCE_MISSING: `the DPoP proof has no nonce; ${SIGN_AGAIN}`,
   DPOP_NONCE_STALE: `the DPoP nonce has expired; ${SIGN_AGAIN}`,
@@ -76,7 +78,7 @@ export function noToken(scheme: Scheme): Refusal {
 }
 
 export function badToken(reason: keyof typeof TOKEN_ADVICE): Refusal {
-  const isStale = reason === 'TOKEN_EXPIRED' || reason === 'TOKEN_KEY';
+  const isStale = reason === 'TOKEN_EXPIRED' || reason === 'TOKEN_KEY' || reason === 'TOKEN_EPOCH';
   return { verdict: isStale ? 'STALE' : 'MALFORMED', reason, advice: TOKEN_ADVICE[reason] };
 }
 
@@ -89,6 +91,12 @@ export function wrongUrl(signed: string | undefined, expected: string[]): Refusa
   const cause = `the DPoP proof is for ${quote(signed)}, but the request is for ${quote(expected.join(' or '))}`;
   const advice = `${cause}; if a proxy changes the URL, configure the server's public URL`;
   return { verdict: 'PROOF_INVALID', reason: 'DPOP_URL', advice };
+}
+
+export function wrongMethod(signed: string, expected: string): Refusal {
+  const quote = (text: string) => text.replace(/[^A-Za-z]/g, '').slice(0, QUOTED_METHOD_CHARS_MAX);
+  const cause = `the DPoP proof is for ${quote(signed)}, but the request is for ${quote(expected)}`;
+  return { verdict: 'PROOF_INVALID', reason: 'DPOP_METHOD', advice: `${cause}; set htm to the method of the request` };
 }
 
 export function malformedProof(cause: string): Refusal {

@@ -9,8 +9,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use kindred_check::{Level, Recorder};
 use kindred_client::gateway::Verdict as EdgeVerdict;
-use kindred_client::{LinkedDevice, request_id};
+use kindred_client::{LinkedDevice, Operator, request_id};
 use kindred_core::disaster_recovery::incarnation;
+use kindred_core::id::AccountId;
 use kindred_recorder::driver::{Actor, Driver, LinkOptions, Reply, Route, TestAccount};
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
 use kindred_wire::token::Audience;
@@ -21,7 +22,7 @@ use tokio::time::{Instant, sleep};
 use super::DrillResult;
 use crate::faults::Injection;
 use crate::workload::clients::Clients;
-use crate::workload::run_state::WorldCommand;
+use crate::workload::run_state::{Rollout, WorldCommand};
 use crate::workload::spec::WorkloadSpec;
 
 /// Counts the drills. One whose recovery would read a corrupt disk is excused.
@@ -56,6 +57,8 @@ struct Writes {
     unlinked: Companion,
     linked: Companion,
     linked_and_unlinked: Companion,
+    /// An operator signs it out after the recovery, before it returns.
+    stolen: Companion,
     has_moved: bool,
     /// Whether no disaster recovery came before. After a second one, a lost session may stay lost.
     is_first_disaster: bool,
@@ -91,7 +94,20 @@ pub(super) async fn run(clients: &Clients, spec: &WorkloadSpec) -> DrillResult {
         return Ok(());
     }
     let checks = victims.iter().zip(&writes).filter_map(|((victim, _), writes)| Some(victim.check(writes.as_ref()?)));
-    join_all(checks).await.into_iter().collect()
+    join_all(checks).await.into_iter().collect::<DrillResult>()?;
+    revoke_unknown_id(&driver, node).await;
+    Ok(())
+}
+
+/// A backend repeats a revocation, for an id whose registration may have been lost.
+async fn revoke_unknown_id(driver: &Driver, node: usize) -> Option<()> {
+    let account = &AccountId::new(b"victim.unknown")?;
+    let request = request_id(&driver.env);
+    let actor = Actor::new("operator");
+    let revoke = driver.retry(&actor, Route::write(node), async |caller| {
+        Operator { client: caller.client, account, request }.revoke_access(true).await
+    });
+    revoke.await.ok().map(drop)
 }
 
 /// Merges two shards of the first region, or splits one. The cluster may refuse.
@@ -136,10 +152,20 @@ impl Victim<'_> {
             let is_revoked = async || matches!(edge.gateway.check(&ended.token), EdgeVerdict::SignedOut(_));
             eventually(is_revoked).await.then_some(())?;
         }
+        let (stolen, _) = self.link().await?;
         let old_key = old_key.clone();
         let unlinked = unlinked.clone();
         let is_first_disaster = incarnation::of(log_index) == 0;
-        Some(Writes { old_key, new_key, unlinked, linked, linked_and_unlinked, has_moved: moves, is_first_disaster })
+        Some(Writes {
+            old_key,
+            new_key,
+            unlinked,
+            linked,
+            linked_and_unlinked,
+            stolen,
+            has_moved: moves,
+            is_first_disaster,
+        })
     }
 
     async fn check(&self, writes: &Writes) -> DrillResult {
@@ -162,10 +188,24 @@ impl Victim<'_> {
         require(!self.renews(&writes.unlinked).await, "an unlinked device renews its token")?;
         require(!self.renews(&writes.linked_and_unlinked).await, "an unlinked device is readmitted")?;
 
+        if self.clients.run_state.rollout() == Rollout::Finalized {
+            self.sign_out_as_operator(&writes.stolen).await;
+            require(!self.renews(&writes.stolen).await, "a lost session is readmitted after its sign-out")?;
+        }
+
         let is_readmitted = self.renews(&writes.linked).await;
         require(is_readmitted || !writes.is_first_disaster, "a device whose link was lost is not readmitted")?;
         require(self.renews(&writes.new_key).await, "a lost key rotation is not restored")?;
         require(!self.renews(&writes.old_key).await, "a rotated key is still valid")
+    }
+
+    async fn sign_out_as_operator(&self, Companion { device, .. }: &Companion) {
+        let request = request_id(&self.driver.env);
+        let actor = Actor::new("operator");
+        let unlink = self.driver.retry(&actor, Route::write(self.node), async |caller| {
+            Operator { client: caller.client, account: &device.account, request }.unlink(&device.session, true).await
+        });
+        unlink.await.ok();
     }
 
     /// Also returns the log index of the link.

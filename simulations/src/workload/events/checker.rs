@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kindred_core::account::event_log::AccountEvent;
+use kindred_core::account::event_log::{AccountEvent, EventKind};
 use kindred_core::limits::INCARNATION_NUMBERS;
 use kindred_wire::pb::events::v1::GapReason;
 
@@ -13,7 +13,7 @@ use super::ledger::{Batch, Ledger};
 pub(super) const MISSING: &str = "event_missing";
 const DIFFERS: &str = "event_differs";
 const ORDER: &str = "event_order";
-const GAP: &str = "event_gap";
+pub(super) const GAP: &str = "event_gap";
 pub const RULES: [&str; 4] = [MISSING, DIFFERS, ORDER, GAP];
 
 /// Counts a case of a rule, and says whether it is excused. Returns whether the case must be judged.
@@ -48,7 +48,7 @@ pub(super) fn check(
 
 /// An event of the first `count` batches that the consumer lacks. A gap covers its shard's batches up to the one whose
 /// time it has.
-pub(super) fn first_missing(ledger: &Ledger, count: usize, inbox: &Inbox) -> Option<String> {
+pub(super) fn first_missing(ledger: &Ledger, count: usize, inbox: &Inbox, skips_refused: bool) -> Option<String> {
     let mut covered = BTreeSet::new();
     for (index, batch) in ledger.batches.iter().enumerate().rev() {
         let is_gone = batch.expired_us.is_some();
@@ -56,11 +56,25 @@ pub(super) fn first_missing(ledger: &Ledger, count: usize, inbox: &Inbox) -> Opt
             covered.insert(batch.shard);
         }
         let is_excused = index >= count || batch.is_lost || (is_gone && covered.contains(&batch.shard));
-        if !is_excused && let Some(event) = batch.stored.events.iter().find(|it| arrival(inbox, batch, it).is_none()) {
+        let is_missing = |event: &&AccountEvent| {
+            let wall_ms = batch.stored.position.wall_ms;
+            let key = key_of(event, wall_ms);
+            let is_given_up =
+                inbox.may_be_set_aside(&key) && (skips_refused || inbox.has_gap(GapReason::Expired, wall_ms));
+            !(inbox.events.contains_key(&key) || is_given_up || (skips_refused && inbox.refused.contains(&key)))
+        };
+        if !is_excused && let Some(event) = batch.stored.events.iter().find(is_missing) {
             return Some(format!("{event:?} of batch {:?} in shard {}", batch.stored.position, batch.shard));
         }
     }
     None
+}
+
+/// A disaster recovery also turns an endpoint's cursor back, so the endpoint must get a gap after every one.
+pub(super) fn lacks_recovery_notice(ledger: &Ledger, webhook: &Inbox) -> bool {
+    let is_told =
+        |at_us| webhook.gaps.iter().any(|gap| gap.reason == GapReason::RolledBack && gap.received_us >= at_us);
+    ledger.webhook_version > 0 && !ledger.recovered_us.is_none_or(is_told)
 }
 
 fn events(ledger: &Ledger) -> impl Iterator<Item = (&Batch, &AccountEvent)> {
@@ -124,17 +138,29 @@ fn uncommitted(ledger: &Ledger, inbox: &Inbox, judges: Judge<'_>) -> Option<Stri
 }
 
 /// An account's events in one shard first arrive in order. A former sender may still have one that the next sender has
-/// passed with a gap.
+/// passed with a gap. An event that is set aside may come at any time, and security notices may overtake other events
+/// once one of the account's has failed.
 fn out_of_order(ledger: &Ledger, inbox: &Inbox, judges: Judge<'_>) -> Option<String> {
     let mut latest = BTreeMap::new();
     let last_gap_us = inbox.gaps.last().map(|gap| gap.received_us);
     events(ledger).find_map(|(batch, event)| {
         let arrival = arrival(inbox, batch, event)?;
         let is_passed = batch.expired_us.is_some() && batch.expired_us <= last_gap_us;
-        judges(ORDER, batch.committed_us < inbox.ordered_since_us || is_passed).then_some(())?;
-        let (before, earlier) = latest.insert((&event.account, batch.shard), (arrival, event))?;
-        (arrival < before).then(|| format!("{event:?} before {earlier:?}"))
+        let key = key_of(event, batch.stored.position.wall_ms);
+        let is_excused = batch.committed_us < inbox.ordered_since_us || is_passed || inbox.may_be_set_aside(&key);
+        judges(ORDER, is_excused).then_some(())?;
+        let is_notice = is_security_notice(&event.kind);
+        let may_overtake = is_notice && inbox.failures.keys().any(|failed| failed.0 == key.0 && *failed != key);
+        let [ordinary, notice] = *latest.entry((&event.account, batch.shard)).or_insert([None; 2]);
+        latest.get_mut(&(&event.account, batch.shard))?[usize::from(is_notice)] = Some((arrival, event));
+        let (_, earlier) = ordinary.filter(|_| !may_overtake).into_iter().chain(notice).find(|it| arrival < it.0)?;
+        Some(format!("{event:?} before {earlier:?}"))
     })
+}
+
+fn is_security_notice(kind: &EventKind) -> bool {
+    use EventKind::{AccountLocked, AccountUnlocked, RecoveryCancelled, RecoveryStarted};
+    matches!(kind, RecoveryStarted { .. } | RecoveryCancelled { .. } | AccountLocked(_) | AccountUnlocked(_))
 }
 
 /// With `is_exact`, the consumer never reads a batch twice, so it must also lack the one that a gap names.
@@ -149,7 +175,11 @@ fn gap_without_cause(ledger: &Ledger, inbox: &Inbox, is_exact: bool, judges: Jud
             }
             _ => false,
         };
-        let is_unexplained = judges(GAP, false) && !ledger.batches.iter().any(is_cause);
+        let is_from_sender = match gap.reason {
+            GapReason::RolledBack => !is_exact && ledger.recovered_us.is_some(),
+            _ => inbox.failures.keys().any(|key| key.2 == gap.wall_ms && inbox.may_be_set_aside(key)),
+        };
+        let is_unexplained = judges(GAP, false) && !is_from_sender && !ledger.batches.iter().any(is_cause);
         is_unexplained.then(|| format!("a gap without a cause: {:?} at {}", gap.reason, gap.wall_ms))
     })
 }
@@ -170,7 +200,7 @@ fn unreported_rollback(ledger: &Ledger, inbox: &Inbox, judges: Judge<'_>) -> Opt
 
 #[cfg(test)]
 mod tests {
-    use kindred_core::account::event_log::{EventBatch, EventKind, EventPosition};
+    use kindred_core::account::event_log::{EventBatch, EventPosition};
     use kindred_core::id::{AccountId, ShardId};
     use kindred_core::model::Actor;
     use kindred_wire::convert::events::{event, gap};
@@ -188,7 +218,7 @@ mod tests {
     fn committed(sequence: u64) -> AccountEvent {
         let account = AccountId::new(b"ann").unwrap();
         let kind = EventKind::AccountDeleted(Actor::Operator("a".into()));
-        AccountEvent { account, sequence, set_version: sequence, kind }
+        AccountEvent { account, sequence, set_version: sequence, kind, generation: None }
     }
 
     fn told(sequence: u64) -> Event {
@@ -210,7 +240,7 @@ mod tests {
         }
         received.iter().for_each(|event| inbox.receive(event.clone(), 1));
         let found = check(&ledger, &inbox, &inbox, &|_, is_excused| !is_excused).into_iter().map(|(rule, _)| rule);
-        let missing = first_missing(&ledger, batches.len(), &inbox).map(|_| MISSING);
+        let missing = first_missing(&ledger, batches.len(), &inbox, false).map(|_| MISSING);
         assert_eq!(Vec::from_iter(BTreeSet::from_iter(found.chain(missing))), expected);
     }
 

@@ -9,11 +9,17 @@ use kindred_wire::pb::events::v1::{Event, EventActor, EventSession, event_actor}
 use kindred_wire::pb::session::v1 as session;
 
 pub(super) fn is_same(own: &AccountEvent, told: &Event) -> bool {
-    let Some(kind) = told.kind.as_ref().filter(|_| own.set_version == told.set_version) else { return false };
+    let Some(kind) =
+        told.kind.as_ref().filter(|_| (own.set_version, own.generation) == (told.set_version, told.generation))
+    else {
+        return false;
+    };
     match (&own.kind, kind) {
         (EventKind::AccountRegistered(own), Kind::AccountRegistered(told))
         | (EventKind::PrimaryReplaced(own), Kind::PrimaryReplaced(told)) => is_session(own, Some(told)),
-        (EventKind::AccountDeleted(own), Kind::AccountDeleted(told)) => is_actor(own, Some(told)),
+        (EventKind::AccountDeleted(own), Kind::AccountDeleted(told))
+        | (EventKind::AccountLocked(own), Kind::AccountLocked(told))
+        | (EventKind::AccountUnlocked(own), Kind::AccountUnlocked(told)) => is_actor(own, Some(told)),
         (EventKind::SessionLinked { session, approver }, Kind::SessionLinked(told)) => {
             is_session(session, told.session.as_ref())
                 && approver.as_ref().map_or(&[][..], |id| &id.0) == &told.approver[..]

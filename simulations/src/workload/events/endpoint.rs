@@ -1,11 +1,12 @@
-//! A webhook endpoint that is down for periods and loses replies, and the operator who sets it up.
+//! A webhook endpoint that is down for periods, loses replies and refuses some events, and its operator.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kindred_node::WebhookEndpoint;
-use kindred_wire::pb::events::v1::Event;
+use kindred_node::{DeliveryFailure, FailureKind, WebhookEndpoint};
+use kindred_wire::pb::events::v1::{Event, ResolveRefusedEventsRequest};
 use kindred_wire::shards::BoxFuture;
 use parking_lot::Mutex;
 use rand::RngExt as _;
@@ -13,7 +14,7 @@ use rand::rngs::StdRng;
 use tokio::time::sleep;
 
 use crate::workload::clients::Clients;
-use crate::workload::run_state::{Phase, RunState};
+use crate::workload::run_state::{Phase, Rollout, RunState};
 use crate::workload::spec::WorkloadSpec;
 
 const NAME: &str = "backend";
@@ -22,6 +23,9 @@ const RNG_STREAM: u64 = 761;
 const BROKEN_RATIO: f64 = 0.02;
 /// The share that it processes and never answers.
 const SILENT_RATIO: f64 = 0.002;
+/// The share of events that it refuses at every attempt, until all other events have arrived.
+const REFUSED_RATIO: f64 = 0.02;
+const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// It runs in the process of the sending node, so network faults do not affect it. Its own end with the fault phase.
@@ -44,6 +48,36 @@ impl SimEndpoint {
         }
         Self { run_state, outages, rng: Mutex::new(rng) }
     }
+
+    /// `None` stands for no answer.
+    fn answer(&self, event: Event, draw: f64) -> Option<Result<(), DeliveryFailure>> {
+        let now_us = self.run_state.now_us();
+        let phase = self.run_state.phase();
+        let has_faults = phase == Phase::Faults;
+        let fail = |kind, error| Some(Err(DeliveryFailure::new(kind, error)));
+        let key = (event.account.to_vec(), event.sequence, event.wall_ms);
+        let mut inbox = self.run_state.events.webhook.lock();
+        let is_new =
+            !(event.account.is_empty() || inbox.failures.contains_key(&key) || inbox.events.contains_key(&key));
+        let may_refuse = (has_faults || phase == Phase::Disaster) && self.run_state.rollout() == Rollout::Finalized;
+        if is_new && may_refuse && draw > 1.0 - REFUSED_RATIO {
+            inbox.refused.insert(key.clone());
+        }
+        let answer = if has_faults && self.outages.iter().any(|outage| outage.contains(&(now_us / 1_000))) {
+            fail(FailureKind::Unavailable, "connection refused")
+        } else if inbox.refused.contains(&key) {
+            fail(FailureKind::Refused, "HTTP 422")
+        } else {
+            inbox.receive(event, now_us);
+            match draw {
+                ..SILENT_RATIO if has_faults => None,
+                ..BROKEN_RATIO if has_faults => fail(FailureKind::Unavailable, "the connection broke"),
+                _ => return Some(Ok(())),
+            }
+        };
+        *inbox.failures.entry(key).or_default() += 1;
+        answer
+    }
 }
 
 impl WebhookEndpoint for SimEndpoint {
@@ -52,24 +86,36 @@ impl WebhookEndpoint for SimEndpoint {
     }
 
     fn deliver(&self, event: Event) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async { self.attempt(event).await.map_err(|failure| failure.error) })
+    }
+
+    fn attempt(&self, event: Event) -> BoxFuture<'_, Result<(), DeliveryFailure>> {
         Box::pin(async move {
-            let (latency_ms, draw) = {
-                let mut rng = self.rng.lock();
-                (rng.random_range(1..40), rng.random::<f64>())
-            };
+            let latency_ms = self.rng.lock().random_range(1..40);
+            let draw = self.rng.lock().random();
             sleep(Duration::from_millis(latency_ms)).await;
-            let now_us = self.run_state.now_us();
-            let has_faults = self.run_state.phase() == Phase::Faults;
-            if has_faults && self.outages.iter().any(|outage| outage.contains(&(now_us / 1_000))) {
-                return Err("connection refused".into());
-            }
-            self.run_state.events.webhook.lock().receive(event, now_us);
-            match draw {
-                ..SILENT_RATIO if has_faults => std::future::pending().await,
-                ..BROKEN_RATIO if has_faults => Err("the connection broke".into()),
-                _ => Ok(()),
+            match self.answer(event, draw) {
+                Some(result) => result,
+                None => std::future::pending().await,
             }
         })
+    }
+}
+
+/// Makes the endpoint accept what it has refused, and retries the events that are set aside. Never returns.
+pub(super) async fn repair(clients: &Clients) {
+    for node in 0_usize.. {
+        clients.run_state.events.webhook.lock().refused.clear();
+        let client = clients.client(node);
+        let refused = client.refused_events(NAME).await.unwrap_or_default();
+        // An empty id selects all, except the deletions of ids that are in use again.
+        for id in
+            BTreeSet::from_iter(refused.into_iter().map(|it| if it.needs_operator { it.id } else { String::new() }))
+        {
+            let request = ResolveRefusedEventsRequest { name: NAME.into(), id, ..Default::default() };
+            _ = client.resolve_refused_events(request).await;
+        }
+        sleep(REPAIR_INTERVAL).await;
     }
 }
 

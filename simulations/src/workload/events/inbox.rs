@@ -1,10 +1,13 @@
 //! What one consumer has received.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kindred_core::account::event_log::AccountEvent;
 use kindred_wire::pb::events::v1::event::Kind;
 use kindred_wire::pb::events::v1::{Event, GapReason};
+
+/// A sender keeps an event in its account's order for this many attempts.
+const ATTEMPTS_IN_ORDER: u32 = 5;
 
 /// An event's account, sequence number and time.
 pub(super) type EventKey = (Vec<u8>, u64, u64);
@@ -28,6 +31,10 @@ pub(super) struct Inbox {
     pub(super) gaps: Vec<Gap>,
     /// Events that were committed before this time may have arrived out of order, because they were replayed.
     pub(super) ordered_since_us: u64,
+    /// How often the endpoint has failed to acknowledge each event.
+    pub(super) failures: BTreeMap<EventKey, u32>,
+    /// The events that the endpoint refuses until it is repaired.
+    pub(super) refused: BTreeSet<EventKey>,
 }
 
 impl Inbox {
@@ -40,6 +47,10 @@ impl Inbox {
         } else {
             self.events.insert(key, (self.events.len(), event));
         }
+    }
+
+    pub(super) fn may_be_set_aside(&self, key: &EventKey) -> bool {
+        self.failures.get(key).is_some_and(|failures| *failures >= ATTEMPTS_IN_ORDER)
     }
 
     pub(super) fn has_gap(&self, reason: GapReason, wall_ms: u64) -> bool {

@@ -32,6 +32,8 @@ pub struct Ledger {
     pub(super) unrecorded: Option<Position>,
     /// The version of the endpoint's stored progress.
     pub(super) webhook_version: u64,
+    /// The time of the latest disaster recovery.
+    pub(super) recovered_us: Option<u64>,
 }
 
 impl Ledger {
@@ -68,6 +70,7 @@ impl Ledger {
             !batch.is_lost
         });
         (self.recording, self.webhook_version) = Default::default();
+        self.recovered_us = Some(at_us);
         for (shard, real) in recovered {
             real.memory.records.values().for_each(|record| self.add(*shard, record, at_us));
         }

@@ -3,7 +3,7 @@
 //! ```text
 //!   committed entries ─► reference model ─► ledger ──────────────┐
 //!   WatchEvents, resumed at any node ─► stream ─► its inbox ─────┼─► checker
-//!   webhooks, with outages and lost replies ─► endpoint ─► inbox ┘
+//!   webhooks, with outages and refusals ─────► endpoint ─► inbox ┘
 //! ```
 //!
 //! The model decides which events each command has. This module checks that they arrive.
@@ -60,19 +60,18 @@ pub async fn run(clients: &Clients, spec: &WorkloadSpec) {
     std::future::pending().await
 }
 
-/// Waits until both consumers have each event that is committed now, or a gap that covers it.
-pub async fn await_delivery(run_state: &RunState, spec: &WorkloadSpec) {
+/// Waits until both consumers have each event that is committed now, or a gap that covers it. The events that the
+/// endpoint refuses must hold back no others, and must arrive once it has been repaired.
+pub async fn await_delivery(clients: &Clients, spec: &WorkloadSpec) {
     if !spec.has_event_consumers {
         return;
     }
+    let run_state = &clients.run_state;
     let Events { ledger, stream, webhook } = &run_state.events;
     let count = ledger.lock().batches.len();
-    let deadline = Instant::now() + DELIVERY_TIMEOUT;
-    for (name, inbox) in [("stream", stream), ("webhook endpoint", webhook)] {
-        let missing = || checker::first_missing(&ledger.lock(), count, &inbox.lock());
-        while missing().is_some() && Instant::now() < deadline {
-            sleep(POLL_INTERVAL).await;
-        }
+    let await_events = async |name: &str, inbox: &Mutex<Inbox>, skips_refused| {
+        let missing = || checker::first_missing(&ledger.lock(), count, &inbox.lock(), skips_refused);
+        wait_while(|| missing().is_some()).await;
         for batch in &ledger.lock().batches[..count] {
             run_state.judges(checker::MISSING, batch.is_lost);
         }
@@ -80,5 +79,24 @@ pub async fn await_delivery(run_state: &RunState, spec: &WorkloadSpec) {
             let text = format!("the {name} has had neither {event} nor a gap that covers it");
             run_state.report_violation(Violation::new(checker::MISSING, text));
         }
+    };
+    tokio::join!(await_events("stream", stream, false), await_events("webhook endpoint", webhook, true));
+    tokio::select! {
+        biased;
+        () = endpoint::repair(clients) => {}
+        () = await_events("repaired endpoint", webhook, false) => {}
+    }
+    let lacks_notice = || checker::lacks_recovery_notice(&ledger.lock(), &webhook.lock());
+    wait_while(lacks_notice).await;
+    if lacks_notice() {
+        let text = "the webhook endpoint was not told of the disaster recovery";
+        run_state.report_violation(Violation::new(checker::GAP, text));
+    }
+}
+
+async fn wait_while(condition: impl Fn() -> bool) {
+    let deadline = Instant::now() + DELIVERY_TIMEOUT;
+    while condition() && Instant::now() < deadline {
+        sleep(POLL_INTERVAL).await;
     }
 }

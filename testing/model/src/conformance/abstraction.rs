@@ -61,10 +61,10 @@ impl State {
         state
     }
 
-    /// Whether there is more than the replies to refused requests. A deleted account exists.
+    /// Whether there is more than the replies to refused requests. A deleted or revoked id exists.
     pub fn exists(&self) -> bool {
         match self {
-            Self::Account(account) => account.status != Status::Unregistered,
+            Self::Account(account) => account.status != Status::Unregistered || account.logins_revoked_wall_ms > 0,
             Self::Ticket(pairing) => pairing.ticket.is_some(),
             Self::Directory(entry) => entry.is_some(),
         }
@@ -91,6 +91,9 @@ fn account(memory: &Memory, id: &AccountId, ignored: &BTreeSet<RequestId>) -> Ac
     let mut account = Account::unregistered(id.clone());
     if let Some(Record::Deleted(deletion)) = memory.records.get(&Key::Deleted(id.clone())) {
         account.status = Status::Deleted(*deletion);
+    }
+    if let Some(Record::LoginsRevoked(wall_ms)) = memory.records.get(&Key::LoginsRevoked(id.clone())) {
+        account.logins_revoked_wall_ms = *wall_ms;
     }
     for (key, record) in memory.account_records(id, usize::MAX).unwrap_or_default() {
         match (key, record) {
@@ -238,7 +241,7 @@ pub(super) fn subject_of(key: &Key) -> Option<Subject> {
     match key {
         Key::Directory(id) => Some(Subject::Directory(id.clone())),
         Key::Ticket(id) | Key::TicketReply(id, _) => Some(Subject::Ticket(*id)),
-        Key::Deleted(id) | Key::StagedPayload(id) => Some(Subject::Account(id.clone())),
+        Key::Deleted(id) | Key::LoginsRevoked(id) | Key::StagedPayload(id) => Some(Subject::Account(id.clone())),
         Key::Codes(_) => None,
         _ => key.belongs_to().cloned().map(Subject::Account),
     }
@@ -247,7 +250,12 @@ pub(super) fn subject_of(key: &Key) -> Option<Subject> {
 /// The one subject whose owner must decide the command.
 pub(super) fn decided_by(command: &Command) -> Option<Subject> {
     match (command, command.properties().scope) {
-        (Command::Claim { account, .. } | Command::ConfirmClaim { account, .. }, _)
+        (
+            Command::Claim { account, .. }
+            | Command::RevokeUnclaimed { account }
+            | Command::ConfirmClaim { account, .. },
+            _,
+        )
         | (Command::MarkDeleted { account, .. } | Command::Move(MoveStep::Commit { account, .. }), _) => {
             Some(Subject::Directory(account.clone()))
         }

@@ -34,7 +34,8 @@ macro_rules! commands {
 commands! {
     Claim ConfirmClaim Register SetLimit Open Scan Approve Deny Cancel Expire Settle Link DecideTicket Unlink
     UnlinkOthers Revoke Lock Pin RotateDeviceKey ReplacePrimary Delete MarkDeleted Tick AckEffects ScanCode AttachCode
-    HoldCode DetachCode Install Touch Sweep Connect MoveHome Suspend Lift ReportHandoffs SignOutPrimary SaveWebhook;
+    HoldCode DetachCode Install Touch Sweep Connect MoveHome Suspend Lift ReportHandoffs SignOutPrimary SaveWebhook
+    HoldEvents RevokeAccess RevokeUnclaimed;
 
     AccountRecovery(step in Command::AccountRecovery { step, .. }): AccountRecoveryStep {
         Start Complete Cancel Approve StartAfterLogin
@@ -50,6 +51,6 @@ commands! {
     Registry(step in Command::Registry(step)): RegistryStep {
         Announce SetState FinishDecommission Policy Place Finalize SetSetting Assign ReplicaPolicy PinLeader; Linking
     }
-    Repair(step in Command::Repair(step)): Repair { Record Revoke Publish Readmit }
+    Repair(step in Command::Repair(step)): Repair { Record Revoke Publish Readmit RequireRenewal }
     Transfer(step in Command::Transfer(step)): SlotMigrationStep { Decide Learn Freeze Stage Fence Clear Finish Abort }
 }

@@ -196,13 +196,14 @@ impl Conformance {
             entropy: Digest(entry.entropy),
             wall_ms: entry.wall_ms,
             is_compact: entry.is_compact,
+            is_version_4: entry.is_version_4,
             events: (entry.event_retention_ms > 0).then_some(&events.expected),
             is_writable: &|subject| {
                 self.owners.get(subject) == Some(&at.shard) && access(memory, subject) == Access::Write
             },
         };
         let invalid_field = match reply {
-            Err(Rejection::InvalidRequest(field)) => Some(*field),
+            Err(Rejection::InvalidRequest(field)) if *field != "login" => Some(*field),
             _ => None,
         };
         let mut expected = self.model.apply(&mut step, invalid_field);

@@ -69,7 +69,9 @@ impl Conformance {
         if access(&rebuilt[&shard].memory, subject) != Access::Write {
             return Err(format!("shard {shard} does not accept writes to it"));
         }
-        if let State::Account(account) = &found {
+        if let State::Account(account) = &found
+            && account.status != Status::Unregistered
+        {
             self.check_route(rebuilt, shard, account)?;
         }
         let versions = allowed.iter().map(|Version { since, state }| (since.shard, state.clone()));
@@ -108,7 +110,7 @@ impl Conformance {
                 account.status == Status::Live && (*claim, *home) == (account.claim, account.home)
             }
             DirectoryState::Deleted => account.status != Status::Live,
-            DirectoryState::Claimed | DirectoryState::Lost => false,
+            DirectoryState::Unclaimed | DirectoryState::Claimed | DirectoryState::Lost => false,
         };
         let is_home = *home == rebuilt[&shard].region;
         if is_routed && is_home { Ok(()) } else { Err(format!("it is in shard {shard}, but its entry is {entries:?}")) }

@@ -79,6 +79,10 @@ impl Cluster {
         if self.rng.random_bool(0.7) { self.flush() } else { Ok(()) }
     }
 
+    pub fn is_version_4(&self) -> bool {
+        self.is_compact && self.has_events
+    }
+
     pub fn memory(&self, shard: ShardId) -> &Memory {
         &self.conformance.shard(shard).unwrap().memory
     }
@@ -86,7 +90,7 @@ impl Cluster {
     /// The region that the directory names, which is the wrong one during a part of each migration.
     pub fn home_of(&self, id: &AccountId) -> Option<RegionIndex> {
         match self.memory(DIRECTORY).records.get(&Key::Directory(id.clone()))? {
-            Record::Directory(entry) => Some(entry.home),
+            Record::Directory(entry) if entry.state != DirectoryState::Unclaimed => Some(entry.home),
             _ => None,
         }
     }
@@ -200,6 +204,7 @@ impl Cluster {
                 is_compact,
                 event_retention_ms,
                 commands,
+                is_version_4: self.is_version_4(),
             };
             let region = self.conformance.shard(shard).unwrap().region;
             let result = self.conformance.commit(self.position(shard), region, &entry).map_err(|it| it.to_string())?;

@@ -1,5 +1,6 @@
 //! Draws commands that fit the cluster's state, and spoils some of them.
 
+use kindred_core::account::access::Login;
 use kindred_core::account::account_recovery::AccountRecoveryStep;
 use kindred_core::account::event_log::WebhookProgress;
 use kindred_core::account::suspension::SignedUnlink;
@@ -28,7 +29,8 @@ const ENVELOPE: &[u8] = b"sealed for the companion";
 impl Cluster {
     /// `None` if the state allows no command of the kind that was drawn.
     pub fn send_random_command(&mut self) -> Option<()> {
-        match self.rng.random_range(0..104) {
+        match self.rng.random_range(0..106) {
+            104..106 => self.revoke_access(),
             100..103 => self.register_again(),
             103 => self.save_webhook(),
             0..3 => self.register(),
@@ -75,7 +77,8 @@ impl Cluster {
             let device_key = self.key();
             let device = self.device();
             let signer = self.signed_by(device_key);
-            self.send(shard_of(home), signer, Command::Register { account, claim, home, device_key, device });
+            let login = self.login(&account);
+            self.send(shard_of(home), signer, Command::Register { account, claim, home, device_key, device, login });
         }
         Some(())
     }
@@ -91,10 +94,36 @@ impl Cluster {
             let device_key = self.key();
             let device = self.device();
             let signer = self.signed_by(device_key);
-            self.send(shard_of(home), signer, Command::Register { account, claim, home, device_key, device });
+            let login = self.login(&account);
+            self.send(shard_of(home), signer, Command::Register { account, claim, home, device_key, device, login });
         } else {
             self.send(DIRECTORY, Principal::Cluster, Command::Claim { account, claim, home });
         }
+        Some(())
+    }
+
+    /// Wall clocks are random here, so a login of the middle age is revoked about half of the time.
+    fn login(&mut self, id: &AccountId) -> Login {
+        let age_ms = if self.is_version_4() { self.pick([0, 1 << 39, u64::MAX]) } else { 0 };
+        match self.memory(DIRECTORY).records.get(&Key::Directory(id.clone())) {
+            Some(Record::Directory(entry)) => Login::new(age_ms, entry.logins_revoked_wall_ms),
+            _ => Login::default(),
+        }
+    }
+
+    /// Revokes an id that may be unclaimed, claimed, live or deleted.
+    fn revoke_access(&mut self) -> Option<()> {
+        self.is_version_4().then_some(())?;
+        let account = AccountId::new(format!("account-{}", self.rng.random_range(0..5)).as_bytes())?;
+        let Some(home) = self.home_of(&account).filter(|_| !self.rarely()) else {
+            self.send(DIRECTORY, Principal::Cluster, Command::RevokeUnclaimed { account });
+            return Some(());
+        };
+        let live = self.live(&account).filter(|_| !self.rarely());
+        let set_version = live.as_ref().map_or(0, |(_, it)| it.set_version);
+        let caller = live.filter(|_| self.rarely()).map_or_else(operator, |(shard, it)| self.caller(shard, &it));
+        let end_companions = self.rng.random();
+        self.send(shard_of(home), caller, Command::RevokeAccess { account, end_companions, set_version });
         Some(())
     }
 

@@ -9,7 +9,9 @@ use kindred_core::model::{Actor, AuditKind, Device, Rejection, Role};
 use kindred_core::state_machine::command::Principal;
 use kindred_core::state_machine::outcome::{Outcome, Reply};
 
+use super::access::require_later_login;
 use super::account::Cause;
+use super::permissions::Caller;
 use super::time::DAY_MS;
 use super::{Account, Step, hashes, require};
 
@@ -26,11 +28,7 @@ impl Account {
             }
             AccountRecoveryStep::StartAfterLogin { device_key, device, end_companions, wait_ms, login_age_ms } => {
                 require_key(*device_key)?;
-                // A sign-out that is further in the future than the login is in the past comes from a faulty clock.
-                let login_ms = step.wall_ms.saturating_sub(*login_age_ms);
-                let limit_ms = step.wall_ms.saturating_add(*login_age_ms);
-                let is_revoked = login_ms < self.logins_revoked_wall_ms && self.logins_revoked_wall_ms < limit_ms;
-                require(!is_revoked, Rejection::InvalidRequest("login"))?;
+                require_later_login(step, *login_age_ms, self.logins_revoked_wall_ms)?;
                 self.start_recovery(step, *device_key, device, *end_companions, *wait_ms)
             }
             AccountRecoveryStep::Complete { device_key, ends } => {
@@ -98,13 +96,15 @@ impl Account {
         Ok(replaced)
     }
 
-    /// Any live session can object, even in quarantine or under an old epoch, until the recovery completes.
+    /// Until the recovery completes, an operator or any live session can object, even in quarantine or an old epoch.
     fn object(&mut self, step: &Step<'_>, id: AccountRecoveryId) -> Reply {
         let mut principal = step.invocation.principal.clone();
         if let Principal::Session { auth_epoch, .. } = &mut principal {
             *auth_epoch = self.auth_epoch;
         }
-        self.require_device(self.caller(&principal)?)?;
+        if let Caller::Device(_) = self.caller(&principal)? {
+            self.require_unlocked()?;
+        }
         if let Some(pending) = self.pending(step).filter(|recovery| recovery.id == id) {
             pending.has_objection = true;
             self.audit(step, step.actor(), AuditKind::RecoveryObjected, None, 0);

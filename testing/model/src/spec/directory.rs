@@ -4,6 +4,7 @@ use kindred_core::id::{AccountId, ClaimId, RegionIndex};
 use kindred_core::model::{DirectoryEntry, DirectoryState as S, Rejection};
 use kindred_core::state_machine::outcome::{Outcome, Reply};
 
+use super::access::unclaimed_entry;
 use super::registration::{deletion_before, epoch_after};
 use super::{Model, require};
 
@@ -11,8 +12,10 @@ impl Model {
     /// The first claim wins, until one follows a later deletion. That one keeps the home region, under an epoch that no
     /// delayed migration of the deleted account can exceed (I43).
     pub(super) fn claim(&mut self, id: &AccountId, claim: ClaimId, home: RegionIndex) -> Reply {
-        let first = DirectoryEntry { account: id.clone(), claim, home, state: S::Claimed };
-        let entry = self.directory.entry(id.clone()).or_insert(first);
+        let entry = self.directory.entry(id.clone()).or_insert_with(|| unclaimed_entry(id));
+        if entry.state == S::Unclaimed {
+            *entry = DirectoryEntry { claim, home, state: S::Claimed, ..entry.clone() };
+        }
         if let Some(deleted) = deletion_before(claim).filter(|_| deletion_before(claim) > deletion_before(entry.claim))
         {
             (entry.claim, entry.state) = (claim, S::Home { home_epoch: epoch_after(deleted) });
@@ -36,11 +39,12 @@ impl Model {
 
     /// The compare-and-set that commits a migration. The reply tells the caller whether it took effect.
     pub(super) fn change_home(&mut self, id: &AccountId, from: RegionIndex, to: RegionIndex, home_epoch: u64) -> Reply {
-        let entry = self.directory.get_mut(id).ok_or(Rejection::AccountNotFound)?;
+        let entry =
+            self.directory.get_mut(id).filter(|it| it.state != S::Unclaimed).ok_or(Rejection::AccountNotFound)?;
         let is_later = match entry.state {
             S::Claimed | S::Lost => true,
             S::Home { home_epoch: current } => current < home_epoch,
-            S::Deleted => false,
+            S::Deleted | S::Unclaimed => false,
         };
         if is_later && entry.home == from {
             (entry.home, entry.state) = (to, S::Home { home_epoch });
@@ -49,7 +53,8 @@ impl Model {
     }
 
     fn claimed(&mut self, id: &AccountId, claim: ClaimId) -> Result<&mut DirectoryEntry, Rejection> {
-        let entry = self.directory.get_mut(id).ok_or(Rejection::AccountNotFound)?;
+        let entry =
+            self.directory.get_mut(id).filter(|it| it.state != S::Unclaimed).ok_or(Rejection::AccountNotFound)?;
         require(entry.claim == claim, Rejection::AccountExists)?;
         Ok(entry)
     }

@@ -11,7 +11,7 @@ use kindred_core::state_machine::outcome::{Outcome, Reply};
 
 use super::handoff::stall_at;
 use super::repair::incarnation_base;
-use super::{Account, Model, Step, require};
+use super::{Account, Model, Step, deletion_before, require};
 
 const WEBHOOKS_KEPT: usize = 32;
 
@@ -30,6 +30,7 @@ impl Account {
             sequence: self.last_event,
             set_version,
             kind,
+            generation: step.is_version_4.then(|| deletion_before(self.claim).unwrap_or(0)),
         });
     }
 }

@@ -1,5 +1,6 @@
 //! Commands that change an account or one session's record, but never the session set.
 
+use kindred_core::account::event_log::EventKind;
 use kindred_core::id::{AccountId, PublicKey, SessionId};
 use kindred_core::model::{Actor, AuditKind, Connection, Rejection, Role, Session};
 use kindred_core::state_machine::command::Principal;
@@ -29,6 +30,10 @@ impl Account {
             self.locked_at_ms = locked.then_some(step.now());
             self.auth_epoch += 1;
             self.audit(step, step.actor(), if locked { AuditKind::Locked } else { AuditKind::Unlocked }, None, 0);
+            if step.is_version_4 {
+                let event = if locked { EventKind::AccountLocked } else { EventKind::AccountUnlocked };
+                self.announce(step, 0, event(step.actor()));
+            }
             self.cancel_recovery(step);
         }
         Ok(Outcome::Locked { locked, auth_epoch: self.auth_epoch, set_version: self.set_version })

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `account` | An account's state, and the one way in which its session set changes |
 //! | `registration` | Creating an account, also under a deleted id |
+//! | `access` | Voiding an id's earlier logins |
 //! | `permissions` | Who may do what |
 //! | `sign_out` | Every command that ends a session by name |
 //! | `manage` | Commands that change no membership |
@@ -19,9 +20,11 @@
 //! | `time` | Shard time, and all that happens because it passes |
 //! | `repair` | Imports, and the effects of a disaster recovery |
 //!
-//! Not specified: the limits of fields, the index of typed codes, suspensions, region keys, the node registry, and
-//! where records are stored. Signatures are verified before a command is committed, so its principal is trusted.
+//! Not specified: the limits of fields, the index of typed codes, suspensions, region keys, the node registry, token
+//! floors, held events, and where records are stored. Signatures are verified before a command is committed, so its
+//! principal is trusted.
 
+mod access;
 mod account;
 mod account_recovery;
 mod directory;
@@ -99,6 +102,7 @@ pub struct Step<'a> {
     pub wall_ms: u64,
     /// Whether the entry was written at cluster version 2 or later.
     pub is_compact: bool,
+    pub is_version_4: bool,
     /// Receives the command's events. `None` if its entry records none, as before cluster version 3.
     pub events: Option<&'a RefCell<Vec<AccountEvent>>>,
     /// Whether this shard has the subject, and no migration has made it read-only.
@@ -129,7 +133,9 @@ impl Model {
             return retried;
         }
         let reply = invalid_field.map_or_else(|| self.decide(step), |field| Err(Rejection::InvalidRequest(field)));
-        self.store_reply(step, &reply);
+        if !(step.is_version_4 && reply == Err(access::OLD_LOGIN)) {
+            self.store_reply(step, &reply);
+        }
         (reply, step.log_index)
     }
 
@@ -143,8 +149,11 @@ impl Model {
             C::Move(MoveStep::Commit { account, from, to, home_epoch }) =>
                 self.change_home(account, *from, *to, *home_epoch),
 
-            C::Register { account, claim, device_key, device, .. } =>
-                self.account(account).register(step, *claim, *device_key, device),
+            C::Register { account, claim, device_key, device, login, .. } =>
+                self.account(account).register(step, *claim, *device_key, device, *login),
+            C::RevokeAccess { account, end_companions, set_version } =>
+                self.account(account).revoke_access(step, *end_companions, *set_version),
+            C::RevokeUnclaimed { account } => self.revoke_unclaimed(step, account),
             C::Install { bundle, claim, .. } => self.account(&bundle.account.id).import(step, bundle, *claim),
 
             C::Open { ticket, .. } => self.pairing(ticket).open(step),
@@ -188,7 +197,8 @@ impl Model {
 
             C::AttachCode { account, ticket, requester, .. } => self.note_code(step, account, *ticket, Some(requester)),
             C::DetachCode { account, ticket } => self.note_code(step, account, *ticket, None),
-            C::SaveWebhook { name, progress } => event_log::save_webhook(step, name, progress),
+            C::SaveWebhook { name, progress } | C::HoldEvents { name, progress, .. } =>
+                event_log::save_webhook(step, name, progress),
 
             C::Tick | C::AckEffects { .. } | C::HoldCode { .. }
             | C::Suspend { .. } | C::Lift { .. } | C::RegionKeys(_) | C::Registry(_)

@@ -1,11 +1,13 @@
 //! Creating an account. A deleted id can be registered again, as an account that continues the counters of the deleted
 //! one and has nothing else in common with it (I43).
 
+use kindred_core::account::access::Login;
 use kindred_core::id::{ClaimId, PublicKey};
 use kindred_core::model::{Deletion, Device, Rejection, Role};
 use kindred_core::state_machine::command::Principal;
 use kindred_core::state_machine::outcome::{Outcome, Reply};
 
+use super::access::require_later_login;
 use super::account::stub_of;
 use super::repair::{INCARNATION, incarnation_base};
 use super::{Account, Ended, Status, Step, hashes, require};
@@ -27,15 +29,28 @@ pub(super) fn epoch_after(set_version: u64) -> u64 {
 
 impl Account {
     /// The claim must name the id's latest deletion, if it has one.
-    pub(super) fn register(&mut self, step: &Step<'_>, claim: ClaimId, key: PublicKey, device: &Device) -> Reply {
+    pub(super) fn register(
+        &mut self,
+        step: &Step<'_>,
+        claim: ClaimId,
+        key: PublicKey,
+        device: &Device,
+        login: Login,
+    ) -> Reply {
         require(step.invocation.principal == Principal::Key(key), Rejection::ProofInvalid)?;
-        let base = incarnation_base(step.log_index);
-        match (self.status, deletion_before(claim)) {
-            (Status::Unregistered, None) => {
-                (self.home_epoch, self.auth_epoch, self.next_seq, self.set_version) = (1, base + 1, base + 1, base);
-            }
-            (Status::Deleted(deletion), Some(named)) if named == deletion.set_version => succeed(self, deletion, base),
+        let deletion = match (self.status, deletion_before(claim)) {
+            (Status::Unregistered, None) => None,
+            (Status::Deleted(deletion), Some(named)) if named == deletion.set_version => Some(deletion),
             _ => return Err(Rejection::AccountExists),
+        };
+        let revoked_ms =
+            if self.logins_revoked_wall_ms > 0 { self.logins_revoked_wall_ms } else { login.revoked_wall_ms };
+        require_later_login(step, login.age_ms, revoked_ms)?;
+        self.logins_revoked_wall_ms = revoked_ms;
+        let base = incarnation_base(step.log_index);
+        match deletion {
+            Some(deletion) => succeed(self, deletion, base),
+            None => (self.home_epoch, self.auth_epoch, self.next_seq, self.set_version) = (1, base + 1, base + 1, base),
         }
         (self.status, self.claim, self.registered_at_ms, self.home) =
             (Status::Live, claim, step.now(), step.shard.region);

@@ -4,7 +4,9 @@
 use kindred_core::account::bundle::Bundle;
 use kindred_core::disaster_recovery::repair::{LostSession, Repair};
 use kindred_core::id::{ClaimId, SessionId};
-use kindred_core::model::{Activity, Actor, AuditKind, Device, Rejection, Role, Session, Stub, TicketOutcome};
+use kindred_core::model::{
+    Activity, Actor, AuditKind, Device, EndReason, Rejection, Role, Session, Stub, TicketOutcome,
+};
 use kindred_core::state_machine::command::Principal;
 use kindred_core::state_machine::outcome::{Outcome, Reply};
 
@@ -18,6 +20,14 @@ pub(super) const INCARNATION: u64 = 1 << 40;
 /// Where the counters start in the incarnation of this log index or counter.
 pub(super) fn incarnation_base(number: u64) -> u64 {
     number - number % INCARNATION
+}
+
+/// While lost sessions can be readmitted, an operator can sign out one that its account does not know.
+pub(super) fn sign_out_lost(step: &mut Step<'_>, session: SessionId, reason: EndReason) -> Reply {
+    let is_operator = matches!(step.invocation.principal, Principal::Operator(_));
+    require(step.is_version_4 && is_operator && step.shard.clock.is_repairing(), Rejection::SessionUnknown)?;
+    let stub = Stub { session, seq: 0, reason, log_index: 0, status_index: 0 };
+    Ok(Outcome::EndedBefore(*step.shard.lost_sign_outs.entry(session).or_insert(stub)))
 }
 
 impl Account {
@@ -146,6 +156,7 @@ impl Model {
         let base = incarnation_base(step.log_index);
         match repair {
             Repair::Readmit(lost) => return self.live(&lost.account)?.readmit(step, lost),
+            Repair::RequireRenewal(_) => {}
             Repair::Record(stubs) => {
                 let is_repairing = step.shard.clock.is_repairing();
                 for stub in stubs.iter().filter(|stub| is_repairing && stub.log_index < base) {

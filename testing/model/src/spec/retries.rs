@@ -72,10 +72,14 @@ fn request(invocation: &Invocation) -> Option<(Subject, Command)> {
     use Command as C;
     let mut asked = invocation.command.clone();
     match &mut asked {
-        C::Register { home, .. } => *home = RegionIndex(0),
-        C::UnlinkOthers { set_version, .. } | C::SignOutPrimary { set_version, .. } | C::Delete { set_version, .. } => {
-            *set_version = 0
+        C::Register { home, login, .. } => {
+            *home = RegionIndex(0);
+            *login = Default::default();
         }
+        C::UnlinkOthers { set_version, .. }
+        | C::SignOutPrimary { set_version, .. }
+        | C::RevokeAccess { set_version, .. }
+        | C::Delete { set_version, .. } => *set_version = 0,
         C::ReplacePrimary { ends, .. } => ends.clear(),
         C::AccountRecovery { step, .. } => {
             if let AccountRecoveryStep::Start { device_key, device, end_companions, .. }
@@ -111,6 +115,7 @@ fn request(invocation: &Invocation) -> Option<(Subject, Command)> {
         | C::Unlink { account, .. }
         | C::UnlinkOthers { account, .. }
         | C::SignOutPrimary { account, .. }
+        | C::RevokeAccess { account, .. }
         | C::Revoke { account, .. }
         | C::Lock { account, .. }
         | C::Pin { account, .. }

@@ -11,6 +11,7 @@ use kindred_core::state_machine::outcome::{Outcome, Reply, SweepResult};
 
 use super::account::{Cause, stub_of};
 use super::permissions::{Caller, may_end, require_past_quarantine};
+use super::repair::sign_out_lost;
 use super::time::DAY_MS;
 use super::{Account, Ended, Model, Status, Step, require};
 
@@ -20,8 +21,10 @@ const PRIMARY_IDLE_MS: u64 = 30 * DAY_MS;
 const IDLE_NOTICE_MS: [u64; 2] = [7 * DAY_MS, 2 * DAY_MS];
 
 impl Account {
-    pub(super) fn unlink(&mut self, step: &Step<'_>, id: SessionId) -> Reply {
-        let Some((caller, target)) = self.caller_and_target(step, id)? else { return self.reply_about_ended(id) };
+    pub(super) fn unlink(&mut self, step: &mut Step<'_>, id: SessionId) -> Reply {
+        let Some((caller, target)) = self.caller_and_target(step, id)? else {
+            return self.reply_about_ended(id).or_else(|_| sign_out_lost(step, id, EndReason::AdminRevoked));
+        };
         let reason = match caller {
             Caller::Operator => EndReason::AdminRevoked,
             Caller::Device(device) => {
@@ -41,12 +44,12 @@ impl Account {
         self.reply_about_ended(id)
     }
 
-    pub(super) fn revoke(&mut self, step: &Step<'_>, id: SessionId) -> Reply {
+    pub(super) fn revoke(&mut self, step: &mut Step<'_>, id: SessionId) -> Reply {
         if let Some((caller, _)) = self.caller_and_target(step, id)? {
             require(matches!(caller, Caller::Operator), Rejection::CallerNotAllowed)?;
             self.change_set(step, &step.cause(), None, &[(id, EndReason::CredentialCompromised)]);
         }
-        self.reply_about_ended(id)
+        self.reply_about_ended(id).or_else(|_| sign_out_lost(step, id, EndReason::CredentialCompromised))
     }
 
     /// `None` if the target is not live. A token can act only on its own session (I11).
@@ -148,7 +151,12 @@ impl Account {
         }
         self.announce(step, self.set_version, EventKind::AccountDeleted(step.actor()));
         let set_version = self.set_version;
-        let erased = Self::unregistered(self.id.clone());
+        let logins_revoked_wall_ms = match step.invocation.principal {
+            _ if !step.is_version_4 => 0,
+            Principal::Operator(_) => step.wall_ms,
+            _ => self.logins_revoked_wall_ms,
+        };
+        let erased = Self { logins_revoked_wall_ms, ..Self::unregistered(self.id.clone()) };
         let status = Status::Deleted(Deletion { set_version, log_index: step.log_index, at_ms: step.now() });
         let Self { ended, ended_keys, handoffs, decisions, replies, last_event, .. } =
             std::mem::replace(self, erased.clone());
@@ -182,7 +190,7 @@ impl Account {
         }
     }
 
-    fn require_version(&self, set_version: u64) -> Result<(), Rejection> {
+    pub(super) fn require_version(&self, set_version: u64) -> Result<(), Rejection> {
         require(set_version == self.set_version, Rejection::SetVersionConflict { current: self.set_version })
     }
 
@@ -210,6 +218,6 @@ impl Model {
     }
 }
 
-fn with_reason(ids: &[SessionId], reason: EndReason) -> Vec<(SessionId, EndReason)> {
+pub(super) fn with_reason(ids: &[SessionId], reason: EndReason) -> Vec<(SessionId, EndReason)> {
     ids.iter().map(|id| (*id, reason)).collect()
 }

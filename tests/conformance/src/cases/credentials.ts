@@ -63,8 +63,23 @@ function keptAfter(name: string, response: Response | 'reset'): Case {
   };
 }
 
+function tooLarge(status: number): Case {
+  return {
+    name: `credentials/kept-without-a-retry-after-${status}`,
+    rule: RULES.tooLarge,
+    async run(scene) {
+      const session = await scene.signIn();
+      scene.proxy.fault = async ({ method }, forward) => (method === unlinkOthers.name ? htmlPage(status) : forward());
+      await scene.client.fails('unlinkOthers', {}, 'UNREACHABLE');
+      check(scene.proxy.exchanges.filter(isInjected).length === 1, 'the client repeated the request');
+      await checkKept(scene, session);
+    },
+  };
+}
+
 export const CREDENTIAL_CASES: Case[] = [
   ...Object.entries(FAILURES).map(([name, response]) => keptAfter(name, response)),
+  ...[413, 431].map(tooLarge),
   {
     name: 'credentials/kept-while-account-is-locked',
     rule: RULES.credentials,

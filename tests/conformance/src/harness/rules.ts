@@ -17,6 +17,7 @@ export const RULES = {
   epoch: encoding('request-ids', 'After EPOCH_CHANGED, sign again with the new auth_epoch and a new request id.'),
   nonce: encoding('nonces', 'After NONCE_STALE, sign again with the nonce in the error, up to twice.'),
   retry: encoding('request-ids', 'Retry with the same request id after no details, RetryInfo or NONCE_STALE.'),
+  tooLarge: encoding('request-ids', 'Do not repeat a request after the HTTP status 413 or 431.'),
   retryDelay: encoding('request-ids', 'Wait at least the delay in RetryInfo.'),
   newId: encoding('request-ids', 'Each call has a request id of its own.'),
   approval: encoding('approval', 'An approval signs the canonical bytes of its eleven fields.'),

@@ -27,7 +27,7 @@ const LATER_COMMANDS: [&str; 3] =
 fn assert_upgrade_is_pending(fixtures: &Fixtures, dev: &DevCluster) {
     let status = fixtures.json(dev, "ctl upgrade status");
     assert!(
-        status["cluster_version"] == 2 && status["finalized"] == false && status["target_version"] == 3,
+        status["cluster_version"] == 2 && status["finalized"] == false && status["target_version"] == 4,
         "{status}"
     );
     let notices = fixtures.json(dev, "ctl status --wait")["notices"].take();
@@ -56,7 +56,7 @@ async fn released_data_directories_open_and_finalize() {
                 output => Err(format!("{output:?}")),
             })
             .await;
-        assert!(status["cluster_version"] == 3 && status["disabled_features"] == json!([]), "{status}");
+        assert!(status["cluster_version"] == 4 && status["disabled_features"] == json!([]), "{status}");
         for command in LATER_COMMANDS {
             fixtures.json(&dev, command);
         }

@@ -72,6 +72,9 @@ async fn released_data_directories_open() {
         // Grace has registered and signed out. She needs no waiting period, and her sequence numbers continue.
         assert_eq!(fixtures.json(&dev, "phone --keys grace.json recover grace")["status"], "recovered");
         assert_eq!(receiver.wait(1, |event| event["data"]["account"] == "grace").await[0]["data"]["sequence"], 3);
+
+        fixtures.json(&dev, "ctl upgrade finalize");
+        assert_eq!(fixtures.json(&dev, "ctl webhook refused dev"), json!({ "events": [] }));
         dev.stop().await.unwrap();
     })
     .await;

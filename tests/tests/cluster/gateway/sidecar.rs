@@ -44,7 +44,7 @@ pub struct Sidecar {
     pub operations: String,
     pub oauth: String,
     grpc: String,
-    child: KillOnDrop,
+    pub child: KillOnDrop,
 }
 
 impl Sidecar {

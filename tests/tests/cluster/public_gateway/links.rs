@@ -63,7 +63,9 @@ async fn a_device_is_linked_through_an_https_link() {
             client.open_code(&users.new_device(), &requester, &phone.account, users.request_id()).await.unwrap();
         assert!(typed.qr_payload.is_empty() && !typed.code.is_empty(), "{typed:?}");
 
-        assert!(fetch(&gateway, "/", "text/html").await.1.contains("Scan this code in the app"));
+        for path in ["/", "/%23kindred://link/1?r=a"] {
+            assert!(fetch(&gateway, path, "text/html").await.1.contains("Scan this code in the app"));
+        }
         for path in [ANDROID_FILE, APPLE_FILE] {
             assert_eq!(get(&gateway.address, path).await.unwrap().0, 404);
         }

@@ -208,12 +208,12 @@ async fn register_and_recovery_need_the_owners_jwt() {
         let operator = Operator { client: &site.operator, account: &ann, request: site.users.request_id() };
         operator.sign_out_primary(true).await.unwrap();
         let refused = recover(&site, &old_login, "ann").await;
-        assert!(
-            refused.as_ref().is_err_and(|error| error.to_string().contains("signed out everywhere")),
-            "{refused:?}"
-        );
+        assert!(refused.as_ref().is_err_and(|error| error.to_string().contains("access was revoked")), "{refused:?}");
         assert_eq!(refusal(refused), INVALID);
         recover(&site, &browser.bearer(&key.jwt(json!({}))), "ann").await.unwrap();
+        Operator { account: &id("cy"), ..operator }.revoke_access(true).await.unwrap();
+        let old_login = browser.bearer(&key.jwt(json!({ "sub": "cy", "auth_time": now - 60 })));
+        assert_eq!(refusal(register(&site, &old_login, "cy").await), INVALID);
 
         // An unknown key causes a reload, which also drops the key that the provider has withdrawn.
         let next = SigningKey::new("second");

@@ -14,7 +14,7 @@ use kindred_wire::token::Audience;
 use rustix::process::{Pid, kill_process};
 
 use super::browser::Browser;
-use crate::support::{KillOnDrop, net, temp_dir, wait_for, wait_ready};
+use crate::support::{KillOnDrop, json_output, net, temp_dir, wait_for, wait_ready};
 
 pub struct Site {
     pub node: NodeProcess,
@@ -84,6 +84,13 @@ impl Site {
         command.args(["gateway", "--lifeline"]).args(self.is_plaintext.then_some("--plaintext"));
         command.args(flags.split_whitespace());
         command
+    }
+
+    /// Runs `kindred ctl` in the site's directory.
+    pub fn ctl(&self, line: &str) -> serde_json::Value {
+        let mut command = kindred().unwrap();
+        command.current_dir(self.dir.path()).env("KINDRED_ADDRESS", &self.node.gateway).env("KINDRED_TLS", "tls");
+        json_output(&command.args(["ctl", "--output", "json"]).args(line.split(' ')).output().unwrap())
     }
 
     /// Starts a gateway and waits until it is ready.

@@ -171,3 +171,17 @@ fn no_schedule_gets_a_proof_accepted_twice() {
         assert!(accepted.len() > 20, "seed {seed} accepted only {} proofs", accepted.len());
     }
 }
+
+#[test]
+fn replicas_agree_on_the_clusters_clock_and_through_its_correction() {
+    let clocks = [DAY_MS, -DAY_MS].map(|wrong_ms| TestClock::at(START_MS + wrong_ms));
+    let [a, b] = clocks.each_ref().map(|clock| clock.verifier(shared()));
+    for (round, ahead_ms) in (1..).zip([DAY_MS, DAY_MS, 0]) {
+        for (clock, verifier) in clocks.iter().zip([&a, &b]) {
+            clock.advance(2 * NONCE_TTL_MS);
+            verifier.follow_clock((START_MS + round * 2 * NONCE_TTL_MS + ahead_ms).unsigned_abs());
+        }
+        let proof = fresh(&clocks[0], &a);
+        assert_eq!([present(&b, &proof), present(&b, &proof)], [Ok(()), Err(Error::Replayed)]);
+    }
+}

@@ -46,7 +46,10 @@ impl Tx<'_> {
         let position = account.sessions.iter().position(|s| s.id == *target);
         mutant!(let position = crate::mutants::unlink_position(self, &account, target, position)?);
         let Some(position) = position else {
-            return self.ended_reply(id, target);
+            return match self.ended_reply(id, target)? {
+                Err(Rejection::SessionUnknown) => self.sign_out_lost(invocation, target),
+                ended => Ok(ended),
+            };
         };
         let action = Action::of(&invocation.command);
         let target = &account.sessions[position];

@@ -10,7 +10,8 @@ use crate::state_machine::state::{Key, ReadError, Record, record};
 
 impl Tx<'_> {
     pub(crate) fn directory_entry(&self, account: &AccountId) -> Result<Option<DirectoryEntry>, ReadError> {
-        Ok(record!(Directory, self.get(&Key::Directory(account.clone()))?))
+        let entry = record!(Directory, self.get(&Key::Directory(account.clone()))?);
+        Ok(entry.filter(|entry| entry.state != DirectoryState::Unclaimed))
     }
 
     /// Reserves an account id. The first claim wins, and repeating it returns the same reply.
@@ -29,7 +30,14 @@ impl Tx<'_> {
             let same = entry.claim == *claim && !matches!(entry.state, DirectoryState::Deleted | DirectoryState::Lost);
             return Ok(if same { Ok(Outcome::Claimed(entry)) } else { Err(Rejection::AccountExists) });
         }
-        let entry = DirectoryEntry { account: account.clone(), claim: *claim, home, state: DirectoryState::Claimed };
+        let unclaimed = record!(Directory, self.get(&Key::Directory(account.clone()))?);
+        let entry = DirectoryEntry {
+            account: account.clone(),
+            claim: *claim,
+            home,
+            state: DirectoryState::Claimed,
+            logins_revoked_wall_ms: unclaimed.map_or(0, |entry| entry.logins_revoked_wall_ms),
+        };
         self.put(Key::Directory(account.clone()), Record::Directory(entry.clone()));
         Ok(Ok(Outcome::Claimed(entry)))
     }
@@ -60,7 +68,7 @@ impl Tx<'_> {
             // The source has the account, so ConfirmClaim is merely late.
             DirectoryState::Claimed | DirectoryState::Lost => true,
             DirectoryState::Home { home_epoch: before } => before < home_epoch,
-            DirectoryState::Deleted => false,
+            DirectoryState::Deleted | DirectoryState::Unclaimed => false,
         };
         if is_next && entry.home == from {
             (entry.home, entry.state) = (to, DirectoryState::Home { home_epoch });

@@ -1,13 +1,14 @@
 //! Applies repairs after a lossy disaster recovery. See [`crate::disaster_recovery::repair`].
 
 use super::{StepResult, Tx};
+use crate::account::access::TokenFloor;
 use crate::disaster_recovery::incarnation::{self, of};
 use crate::disaster_recovery::repair::{LostSession, Repair};
 use crate::id::{AccountId, SessionId};
 use crate::limits::{LABEL_BYTES_MAX, QUARANTINE_MS, REMINDERS_MAX, REVOCATION_TTL_MS};
-use crate::model::{Account, Actor, AuditEvent, AuditKind, Device, Rejection, Role, Session, Stub};
-use crate::state_machine::command::{Invocation, Principal};
-use crate::state_machine::outcome::Outcome;
+use crate::model::{Account, Actor, AuditEvent, AuditKind, Device, EndReason, Rejection, Role, Session, Stub};
+use crate::state_machine::command::{Command, Invocation, Principal};
+use crate::state_machine::outcome::{Outcome, Reply};
 use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
 
 impl Tx<'_> {
@@ -37,12 +38,52 @@ impl Tx<'_> {
                 }
             }
             Repair::Readmit(lost) => return self.readmit(invocation, lost),
+            Repair::RequireRenewal(account) => self.require_renewal(account)?,
         }
         Ok(Ok(Outcome::Done))
     }
 
     pub(super) fn is_in_repair_window(&self) -> bool {
         incarnation::is_in_repair_window(&self.shard)
+    }
+
+    /// Keeps a session that the account does not know from being readmitted, if an operator signs it out. It is not
+    /// published as revoked, because nothing shows that it is this account's. The token floor denies its token.
+    pub(super) fn sign_out_lost(&mut self, invocation: &Invocation, session: &SessionId) -> StepResult {
+        if !(self.is_version_4 && self.is_in_repair_window() && matches!(invocation.principal, Principal::Operator(_)))
+        {
+            return Ok(Err(Rejection::SessionUnknown));
+        }
+        let reason = match invocation.command {
+            Command::Revoke { .. } => EndReason::CredentialCompromised,
+            _ => EndReason::AdminRevoked,
+        };
+        self.record_revocation(&Stub { session: *session, seq: 0, reason, log_index: 0, status_index: 0 })?;
+        Ok(self.replayed_revocation(session)?.map(Outcome::EndedBefore).ok_or(Rejection::SessionUnknown))
+    }
+
+    /// Extends a sign-out to the tokens of the lost sessions that it was meant to end, but could not name. After a
+    /// registration, those of a lost account with the same id would pass for the new one's.
+    pub(super) fn cover_lost_sessions(&mut self, invocation: &Invocation, reply: &Reply) -> Result<(), ReadError> {
+        use Outcome::{Deleted, EndedBefore, EndedOthers, Registered, Replaced};
+        let ends_access = match reply {
+            Ok(EndedBefore(_)) => matches!(invocation.principal, Principal::Operator(_)),
+            _ => matches!(reply, Ok(EndedOthers { .. } | Replaced { .. } | Deleted { .. } | Registered { .. })),
+        };
+        match invocation.command.home_account() {
+            Some(account) if self.is_version_4 && ends_access => self.require_renewal(account),
+            _ => Ok(()),
+        }
+    }
+
+    /// Every epoch of this incarnation is at least its base, so only tokens from before the disaster are affected.
+    fn require_renewal(&mut self, id: &AccountId) -> Result<(), ReadError> {
+        if self.is_in_repair_window() {
+            // An imported account may have been through more incarnations than its shard.
+            let counter = self.shared_account(id)?.map_or(self.log_index, |account| account.auth_epoch);
+            self.token_floors.push(TokenFloor::new(id.clone(), incarnation::initial(0, counter), false));
+        }
+        Ok(())
     }
 
     /// Records a revocation from before the disaster recovery, so that the session cannot be readmitted.

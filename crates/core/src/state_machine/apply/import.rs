@@ -35,14 +35,21 @@ impl Tx<'_> {
         if self.get(&Key::Deleted(bundle.account.id.clone()))?.is_some() {
             return Ok(Err(Rejection::AccountExists));
         }
-        let account = self.write_bundle(invocation, bundle, claim);
+        let revoked_wall_ms = self.take_login_revocation(&bundle.account.id)?.unwrap_or(0);
+        let account = self.write_bundle(invocation, bundle, claim, revoked_wall_ms);
         Ok(Ok(installed(&account, false)))
     }
 
     /// Writes the imported account's records, keeping ids, version and digest. After a disaster recovery, counters move
     /// to the current incarnation, because the lost writes may include this same import. Both epochs rise, which voids
     /// every approval, proof and command from before the import (I16, I22).
-    fn write_bundle(&mut self, invocation: &Invocation, bundle: &Bundle, claim: &ClaimId) -> Account {
+    fn write_bundle(
+        &mut self,
+        invocation: &Invocation,
+        bundle: &Bundle,
+        claim: &ClaimId,
+        logins_revoked_wall_ms: u64,
+    ) -> Account {
         let Bundle { mut account, tombstones, stubs, key_hashes, linked, .. } = bundle.clone().rebased(self.now());
         // Idle clocks, gateway connections and tokens do not carry over from the other cluster, so reset them.
         for session in &mut account.sessions {
@@ -59,7 +66,7 @@ impl Tx<'_> {
             audit_trail: vec![imported],
             account_recovery: None,
             awaits_primary: false,
-            logins_revoked_wall_ms: 0,
+            logins_revoked_wall_ms,
             home: self.region,
             home_epoch: account.home_epoch + 1,
             auth_epoch: initial(account.auth_epoch + 1, self.log_index),

@@ -2,6 +2,7 @@
 
 use super::account::actor_of;
 use super::{StepResult, Tx};
+use crate::account::access::TokenFloor;
 use crate::account::event_log::EventKind;
 use crate::account::permissions::{self, Action, Permission};
 use crate::id::{AccountId, PublicKey, SessionId};
@@ -45,6 +46,11 @@ impl Tx<'_> {
             let kind = if locked { AuditKind::Locked } else { AuditKind::Unlocked };
             account.push_audit_event(self.audit_event(&before, invocation, kind, 0, None));
             let account = self.commit_records(&before, account, None);
+            if self.is_version_4 {
+                let event = if locked { EventKind::AccountLocked } else { EventKind::AccountUnlocked };
+                self.record_event(id, 0, event(actor_of(&invocation.principal)));
+                self.token_floors.extend(locked.then(|| TokenFloor::new(id.clone(), auth_epoch, true)));
+            }
             // Suspended devices cannot see the notice, so no waiting period may run during a lock (I27).
             self.cancel_pending_account_recovery(invocation, &account);
         }
@@ -241,6 +247,8 @@ impl Tx<'_> {
         }
         let set_version = account.set_version;
         self.record_event(id, set_version, EventKind::AccountDeleted(actor_of(&invocation.principal)));
+        self.set_generation_of_events(&before);
+        self.keep_login_revocation(&before, actor.is_none());
         let deletion = Deletion { set_version, log_index: self.log_index, at_ms: self.now() };
         self.put(Key::Deleted(id.clone()), Record::Deleted(deletion));
         self.delete(Key::Account(id.clone()));
@@ -252,7 +260,7 @@ impl Tx<'_> {
     }
 
     /// Builds a tombstone for each selected session, with the reason from the permission table.
-    fn tombstones_for(
+    pub(super) fn tombstones_for(
         &self,
         invocation: &Invocation,
         before: &Account,

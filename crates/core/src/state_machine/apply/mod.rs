@@ -1,6 +1,7 @@
 //! `apply`, the only place where a shard's state changes. Deterministic: equal state and entry give equal results
 //! (I14).
 
+mod access;
 pub(crate) mod account;
 mod account_migration;
 mod account_recovery;
@@ -28,6 +29,7 @@ pub(crate) use ticket::rejection_for;
 
 use std::collections::BTreeMap;
 
+use crate::account::access::TokenFloor;
 use crate::account::event_log::AccountEvent;
 use crate::account::permissions::Action;
 use crate::crypto::canonical::sha256;
@@ -64,6 +66,7 @@ pub fn apply(view: &dyn View, entry: &Entry, log_index: u64, region: RegionIndex
         shrunk_accounts: Vec::new(),
         status_indexes: Vec::new(),
         notices: Vec::new(),
+        token_floors: Vec::new(),
         touched: Vec::new(),
         effects: false,
         events: Vec::new(),
@@ -76,12 +79,15 @@ pub fn apply(view: &dyn View, entry: &Entry, log_index: u64, region: RegionIndex
         assigns_status_indexes: entry.assigns_status_indexes,
         is_compact: entry.is_compact,
         event_retention_ms: entry.event_retention_ms,
+        is_version_4: entry.is_version_4,
     };
     let mut replies = Vec::with_capacity(entry.commands.len());
     for (position, invocation) in (0u64..).zip(&entry.commands) {
         tx.entropy = sha256(&[&entry.entropy, &log_index.to_be_bytes(), &position.to_be_bytes()]);
         let numbered = tx.account_events.len();
-        replies.push(tx.run_once(invocation)?);
+        let (reply, decided_at) = tx.run_once(invocation)?;
+        tx.cover_lost_sessions(invocation, &reply)?;
+        replies.push((reply, decided_at));
         tx.end_handoffs()?;
         tx.number_events(numbered)?;
     }
@@ -144,6 +150,7 @@ pub(crate) struct Tx<'a> {
     status_indexes: Vec<u64>,
     /// Suspension notices for gateways.
     notices: Vec<SuspensionNotice>,
+    token_floors: Vec<TokenFloor>,
     touched: Vec<Aggregate>,
     effects: bool,
     events: Vec<Event>,
@@ -157,6 +164,7 @@ pub(crate) struct Tx<'a> {
     assigns_status_indexes: bool,
     is_compact: bool,
     event_retention_ms: u64,
+    is_version_4: bool,
 }
 
 /// What a session or a tombstone records about the command that made it.
@@ -243,7 +251,12 @@ impl Tx<'_> {
             Command::SignOutPrimary { account, end_companions, set_version } => {
                 self.sign_out_primary(invocation, account, *end_companions, *set_version)
             }
-            Command::SaveWebhook { name, progress } => self.save_webhook(name, progress),
+            Command::SaveWebhook { name, progress } => self.save_webhook(name, progress, &[]),
+            Command::HoldEvents { name, progress, events } => self.save_webhook(name, progress, events),
+            Command::RevokeAccess { account, end_companions, set_version } => {
+                self.revoke_access(invocation, account, *end_companions, *set_version)
+            }
+            Command::RevokeUnclaimed { account } => self.revoke_unclaimed(account),
             Command::Lock { account, locked } => self.lock(invocation, account, *locked),
             Command::Pin { account, session, pinned } => self.pin(invocation, account, session, *pinned),
             Command::RotateDeviceKey { account, session, device_key } => {

@@ -1,6 +1,7 @@
 //! Creates an account, under a new id or under one that was deleted ([`crate::account::reregistration`]).
 
 use super::{StepResult, Tx};
+use crate::account::access::Login;
 use crate::account::{reregistration, set_digest};
 use crate::disaster_recovery::incarnation;
 use crate::limits::{self, INCARNATION_NUMBERS};
@@ -12,7 +13,7 @@ use crate::state_machine::state::{Key, ReadError, Record, record};
 
 impl Tx<'_> {
     pub(super) fn register(&mut self, invocation: &Invocation) -> StepResult {
-        let Command::Register { account: id, claim, home, device_key, device } = &invocation.command else {
+        let Command::Register { account: id, claim, home, device_key, device, login } = &invocation.command else {
             return Ok(Err(Rejection::InvalidRequest("command")));
         };
         if invocation.principal != Principal::Key(*device_key) {
@@ -28,6 +29,12 @@ impl Tx<'_> {
         if self.account(id)?.is_some() || deletion.map(|deletion| deletion.set_version) != claim.deleted_version() {
             return Ok(Err(Rejection::AccountExists));
         }
+        // A revocation in this region came after the claim, so it is later than the directory's.
+        let login = Login::new(login.age_ms, self.login_revocation(id)?.unwrap_or(login.revoked_wall_ms));
+        if login.is_revoked(self.wall_ms) {
+            return Ok(Err(Rejection::InvalidRequest("login")));
+        }
+        self.take_login_revocation(id)?;
         let mut account = Account {
             id: id.clone(),
             home: *home,
@@ -46,7 +53,7 @@ impl Tx<'_> {
             audit_trail: Vec::new(),
             account_recovery: None,
             awaits_primary: false,
-            logins_revoked_wall_ms: 0,
+            logins_revoked_wall_ms: login.revoked_wall_ms,
         };
         if let Some(deletion) = deletion {
             self.succeed_deleted(&mut account, &deletion)?;

@@ -57,6 +57,8 @@ impl Tx<'_> {
         mutant! { if crate::mutants::linked_ticket_forgets_reply(&reply) { return Ok(reply) } }
         let mut reply = match reply {
             Err(Rejection::AccountElsewhere(_)) => return Ok(reply),
+            // A device keeps its request id when its user logs in again.
+            Err(Rejection::InvalidRequest("login")) if self.is_version_4 => return Ok(reply),
             Ok(Outcome::Ticket(ticket)) if ticket.replies.as_ref().is_some_and(has_room) => {
                 let inline = InlineReply { request, command_hash: first_half(&command_hash), log_index, shard: None };
                 return Ok(Ok(Outcome::Ticket(self.update_replies(ticket, |replies| replies.inline.push(inline)))));
@@ -221,6 +223,9 @@ fn fingerprint(invocation: &Invocation) -> Digest {
         Command::SignOutPrimary { account, end_companions, .. } => {
             c("sign-out-primary").bytes(account.as_bytes()).u64((*end_companions).into()).digest()
         }
+        Command::RevokeAccess { account, end_companions, .. } => {
+            c("revoke-access").bytes(account.as_bytes()).u64((*end_companions).into()).digest()
+        }
         Command::MoveHome { account, to } => c("move-home").bytes(account.as_bytes()).u64(to.0.into()).digest(),
         Command::Connect { account, session, gateway, continues } => c("connect")
             .bytes(account.as_bytes())
@@ -255,6 +260,8 @@ fn fingerprint(invocation: &Invocation) -> Digest {
         | Command::ReportHandoffs(_)
         | Command::Sweep { .. }
         | Command::Suspend { .. }
+        | Command::HoldEvents { .. }
+        | Command::RevokeUnclaimed { .. }
         | Command::SaveWebhook { .. }
         | Command::Lift { .. } => c("none").digest(),
     }

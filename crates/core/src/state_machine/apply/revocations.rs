@@ -23,11 +23,12 @@ impl Tx<'_> {
         let sessions = std::mem::take(&mut self.revoked);
         let status_indexes = std::mem::take(&mut self.status_indexes);
         let notices = std::mem::take(&mut self.notices);
-        if sessions.is_empty() && status_indexes.is_empty() && notices.is_empty() {
+        let token_floors = std::mem::take(&mut self.token_floors);
+        if sessions.is_empty() && token_floors.is_empty() && status_indexes.is_empty() && notices.is_empty() {
             return;
         }
         let previous = std::mem::replace(&mut self.shard.last_revoked, self.log_index);
-        let revoked = RevocationBatch { previous, at_ms: self.now(), sessions, status_indexes, notices };
+        let revoked = RevocationBatch { previous, at_ms: self.now(), sessions, status_indexes, notices, token_floors };
         self.put(Key::Revoked(self.log_index), Record::Revoked(revoked));
         self.set_timer(self.now() + REVOCATION_TTL_MS, Timer::RevokedRemoval(self.log_index));
         self.touched.push(Aggregate::Revoked);

@@ -98,6 +98,10 @@ impl Fixture {
                 Command::ReplacePrimary { account: id, device_key: key(77), device, keep_companions: false, ends }
             }
             Action::SignOutPrimary => self.shard.sign_out(&id, target == Target::Whole),
+            Action::RevokeAccess => {
+                let set_version = self.shard.account(&id).set_version;
+                Command::RevokeAccess { account: id, end_companions: true, set_version }
+            }
             Action::ApproveRecovery => {
                 let step = AccountRecoveryStep::Approve { recovery: AccountRecoveryId([1; 16]) };
                 Command::AccountRecovery { account: id, step }
@@ -202,7 +206,8 @@ fn single_target_actions_follow_the_table() {
 /// Actions that end several sessions: whether they are allowed, which sessions end, and with what reason.
 #[test]
 fn multi_target_actions_follow_the_table() {
-    let actions = [Action::UnlinkOthers, Action::ReplacePrimary, Action::Delete, Action::SignOutPrimary];
+    let actions =
+        [Action::UnlinkOthers, Action::ReplacePrimary, Action::Delete, Action::SignOutPrimary, Action::RevokeAccess];
     for (action, target, locked, actor_kind) in combinations(&actions) {
         if actor_kind == ActorKind::Itself || target != Target::Whole {
             continue;

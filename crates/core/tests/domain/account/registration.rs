@@ -18,8 +18,14 @@ fn register_is_idempotent() {
 fn register_checks_region_key_and_lengths() {
     let mut shard = Shard::default();
     let id = account(1);
-    let base =
-        |home, device| Command::Register { account: id.clone(), claim: claim(1), home, device_key: key(1), device };
+    let base = |home, device| Command::Register {
+        account: id.clone(),
+        claim: claim(1),
+        home,
+        device_key: key(1),
+        device,
+        login: Default::default(),
+    };
     let wrong_region = base(RegionIndex(7), Device::default());
     assert_eq!(shard.submit(Principal::Key(key(1)), wrong_region), Err(Rejection::InvalidRequest("home")));
     assert_eq!(shard.submit(Principal::Key(key(2)), base(REGION, Device::default())), Err(Rejection::ProofInvalid));

@@ -192,7 +192,8 @@ fn directory_moves_only_to_later_claims() {
         for deleted in [2, 5] {
             let claim = ClaimId::after_deletion(deleted);
             let state = DirectoryState::Home { home_epoch: first_epoch(deleted) };
-            let entry = DirectoryEntry { account: account(1), claim, home: OTHER_REGION, state };
+            let entry =
+                DirectoryEntry { account: account(1), claim, home: OTHER_REGION, state, logins_revoked_wall_ms: 0 };
             let again = Command::Claim { account: account(1), claim, home: REGION };
             assert_eq!(shard.by_cluster(again), Ok(Outcome::Claimed(entry.clone())), "the home region stays");
             for delayed in earlier.iter().copied().flat_map(steps) {

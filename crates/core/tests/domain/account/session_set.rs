@@ -582,6 +582,7 @@ fn apply_reports_touched_aggregates_and_effects() {
             is_compact: crate::is_compact(),
             event_retention_ms: 0,
             commands: vec![invocation(request(1), Principal::Cluster, command)],
+            is_version_4: false,
         };
         let applied = apply(&shard.memory, &entry, shard.index + 1, REGION).unwrap();
         (applied.touched, applied.effects)

@@ -61,6 +61,7 @@ impl World {
             is_compact: crate::is_compact(),
             event_retention_ms: self.event_retention_ms,
             commands: vec![invocation],
+            is_version_4: false,
         };
         let applied = apply(memory, &entry, *index, region(at)).unwrap();
         assert_eq!(applied, apply(memory, &entry, *index, region(at)).unwrap(), "I14");
@@ -185,7 +186,8 @@ impl World {
         let home = region(at);
         let device = Device::default();
         self.by_cluster(DIRECTORY, Command::Claim { account: ann.clone(), claim, home }).unwrap();
-        let register = Command::Register { account: ann, claim, home, device_key: key(9), device };
+        let register =
+            Command::Register { account: ann, claim, home, device_key: key(9), device, login: Default::default() };
         self.submit(at, Principal::Key(key(9)), register).unwrap();
     }
 
@@ -434,7 +436,14 @@ fn register_retry_after_migration_gets_same_reply() {
     // Register was the second request. A retry carries the new home region, read from the directory shard.
     let original = request((1 << 40) + 2);
     let home = RegionIndex(1);
-    let register = Command::Register { account: ann, claim: claim(1), home, device_key: key(1), device };
+    let register = Command::Register {
+        account: ann,
+        claim: claim(1),
+        home,
+        device_key: key(1),
+        device,
+        login: Default::default(),
+    };
     let primary = world.primary(OLD).1.id;
     world.migrate(OLD, NEW);
     let again = world.entry(NEW, 1, invocation(original, Principal::Key(key(1)), register));

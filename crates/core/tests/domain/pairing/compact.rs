@@ -138,8 +138,16 @@ fn measure(shard: &mut Shard, commands: Vec<Invocation>) -> (Vec<Key>, [Vec<Key>
     let elapsed_ms = 0;
     let wall_ms = 0;
     let entropy = [0; 32];
-    let entry =
-        Entry { elapsed_ms, wall_ms, entropy, assigns_status_indexes: true, is_compact, event_retention_ms, commands };
+    let entry = Entry {
+        elapsed_ms,
+        wall_ms,
+        entropy,
+        assigns_status_indexes: true,
+        is_compact,
+        event_retention_ms,
+        commands,
+        is_version_4: false,
+    };
     let written = apply(&view, &entry, shard.index + 1, REGION).unwrap().changes.into_iter().map(|(key, _)| key);
     let missed = [missed_by_authenticate, view.missed.take()];
     assert!(shard.entry(0, entry.commands).iter().all(|(reply, _)| reply.is_ok()));

@@ -23,6 +23,7 @@ fn session_records_its_device() {
         home: REGION,
         device_key: key(1),
         device: device("ios"),
+        login: Default::default(),
     };
     shard.submit(Principal::Key(key(1)), register).unwrap();
     let known = shard.account(&ann);

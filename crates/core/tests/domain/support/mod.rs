@@ -91,6 +91,7 @@ impl Shard {
             is_compact: self.is_compact,
             event_retention_ms: self.event_retention_ms,
             commands,
+            is_version_4: false,
         };
         let applied = apply(&self.memory, &entry, self.index, REGION).unwrap();
         let before = if self.skip_checks { Memory::default() } else { self.memory.clone() };
@@ -312,7 +313,14 @@ pub fn register(account: &AccountId, device_key: PublicKey) -> Command {
 }
 
 pub fn register_under(account: &AccountId, claim: ClaimId, device_key: PublicKey) -> Command {
-    Command::Register { account: account.clone(), claim, home: REGION, device_key, device: Device::default() }
+    Command::Register {
+        account: account.clone(),
+        claim,
+        home: REGION,
+        device_key,
+        device: Device::default(),
+        login: Default::default(),
+    }
 }
 
 /// The retained events of a shard, in order.

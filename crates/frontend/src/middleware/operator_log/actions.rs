@@ -114,6 +114,31 @@ impl Action for events::ReplayWebhookRequest {
     }
 }
 
+impl Action for events::ResolveRefusedEventsRequest {
+    type Reply = events::ResolveRefusedEventsReply;
+
+    fn subject(&self) -> Option<Subject> {
+        let change = format!("id={:.64} drop={}", self.id, self.drop);
+        Some(Subject { key: Some(self.name.clone()), ..Subject::account(&self.account) }.with(change))
+    }
+}
+
+impl Action for account::RejectRecoveryRequest {
+    type Reply = account::RejectRecoveryReply;
+
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject::account(&self.account))
+    }
+}
+
+impl Action for account::RevokeAccessRequest {
+    type Reply = account::RevokeAccessReply;
+
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject::account(&self.account).with(format!("end_companions={}", self.end_companions)))
+    }
+}
+
 impl Action for account::LockRequest {
     type Reply = account::LockReply;
 

@@ -10,7 +10,11 @@ pub const ENDPOINT: &str = "push";
 
 pub fn request(name: &str, case: Case) -> Vec<u8> {
     let since_wall_ms = if case == Case::Oversized { u64::MAX } else { 1 };
+    let endpoint = ENDPOINT.repeat(if case == Case::Oversized { 9 } else { 1 });
     match name {
+        "ListRefusedEvents" | "ResolveRefusedEvents" => {
+            pb::ListRefusedEventsRequest { name: endpoint, after: 0 }.encode_to_vec()
+        }
         "ListWebhooks" => Vec::new(),
         "ReplayWebhook" => pb::ReplayWebhookRequest { name: ENDPOINT.into(), since_wall_ms }.encode_to_vec(),
         "WatchEvents" => {

@@ -7,12 +7,16 @@ use kindred_wire::convert::raw;
 use kindred_wire::pb::account::v1 as pb;
 use prost::Message as _;
 
-use super::account::{actor, hint};
+use super::account::{actor, hint, target_account};
 use super::fixture::Fixture;
 use super::table::Case;
 
 pub fn request(fixture: &Fixture, name: &str, case: Case) -> Vec<u8> {
+    let account = target_account(fixture, case);
+    let request_id = raw(&fixture.cluster.request().0[usize::from(case == Case::WrongLength)..]);
     match name {
+        "RejectRecovery" => pb::RejectRecoveryRequest { account, request_id, recovery: raw(&[7; 16]) }.encode_to_vec(),
+        "RevokeAccess" => pb::RevokeAccessRequest { account, request_id, end_companions: true }.encode_to_vec(),
         "SignOutPrimary" => sign_out(fixture, case).encode_to_vec(),
         "ApproveRecovery" => approve(fixture, case).encode_to_vec(),
         _ => panic!("no request builder for {name}"),

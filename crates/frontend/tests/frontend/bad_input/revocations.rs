@@ -29,7 +29,7 @@ pub fn request(name: &str, case: Case) -> Vec<u8> {
         "Watch" => {
             let after = vec![position; if case == Case::Oversized { 2 } else { 1 }];
             let gateway = raw(&[7; 16][usize::from(case == Case::WrongLength)..]);
-            let follow = pb::Follow { shards: vec![SHARD], after, gateway };
+            let follow = pb::Follow { shards: vec![SHARD], after, gateway, ..Default::default() };
             pb::WatchRequest { message: Some(pb::watch_request::Message::Follow(follow)) }.encode_to_vec()
         }
         _ => panic!("no request builder for {name}"),

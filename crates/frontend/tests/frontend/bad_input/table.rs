@@ -152,6 +152,11 @@ const NAMES_ACCOUNT: Expectations = &[
     (C::Oversized, Field("account")),
     (C::ForeignAccount, refused(Reason::AccountNotFound)),
 ];
+const NAMES_ENDPOINT: Expectations = &[
+    (C::Empty, Field("name")),
+    (C::Oversized, Field("name")),
+    (C::WrongLength, NotApplicable("endpoint names have no fixed length")),
+];
 const WINDOW: Expectations = &[
     (C::Empty, Accepted("the window has a default")),
     (C::Oversized, Field("window_seconds")),
@@ -243,6 +248,16 @@ pub const TABLE: &[Row] = &[
         method: "kindred.account.v1.Lifecycle/ApproveRecovery",
         shared: &[SIGNED, ACCOUNT_READ],
         own: &[(C::Empty, FORBIDDEN), (C::Oversized, Field("recovery")), (C::WrongLength, Field("recovery"))],
+    },
+    Row {
+        method: "kindred.account.v1.Lifecycle/RejectRecovery",
+        shared: &[OPERATOR, NAMES_ACCOUNT, CLUSTER_WIDE],
+        own: &[(C::WrongLength, Field("request_id"))],
+    },
+    Row {
+        method: "kindred.account.v1.Lifecycle/RevokeAccess",
+        shared: &[OPERATOR, NAMES_ACCOUNT, CLUSTER_WIDE],
+        own: &[(C::WrongLength, Field("request_id")), (C::ForeignAccount, Applied("the id needs no account"))],
     },
     Row {
         method: "kindred.account.v1.Lifecycle/SignOutPrimary",
@@ -535,6 +550,11 @@ pub const TABLE: &[Row] = &[
             (C::Deadline, STREAM_START),
         ],
     },
+    Row {
+        method: "kindred.events.v1.Events/ListRefusedEvents",
+        shared: &[OPERATOR, CLUSTER_WIDE, NAMES_ENDPOINT],
+        own: &[],
+    },
     Row { method: "kindred.events.v1.Events/ListWebhooks", shared: &[OPERATOR, CLUSTER_WIDE, FIELDLESS], own: &[] },
     Row {
         method: "kindred.events.v1.Events/ReplayWebhook",
@@ -545,6 +565,11 @@ pub const TABLE: &[Row] = &[
             (C::WrongLength, NotApplicable("endpoint names have no fixed length")),
             (C::Replayed, NotApplicable("each call begins the replay again; covered by the webhook tests")),
         ],
+    },
+    Row {
+        method: "kindred.events.v1.Events/ResolveRefusedEvents",
+        shared: &[OPERATOR, CLUSTER_WIDE, NAMES_ENDPOINT],
+        own: &[(C::Replayed, NotApplicable("each call selects the events again; covered by the webhook tests"))],
     },
     Row {
         method: "kindred.events.v1.Events/WatchEvents",

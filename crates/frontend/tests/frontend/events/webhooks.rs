@@ -7,7 +7,7 @@ use kindred_client::LinkedDevice;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::limits::EVENT_RETENTION_MS_DEFAULT;
 use kindred_frontend::WebhookEndpoint;
-use kindred_wire::pb::events::v1::{Event, WebhookStatus};
+use kindred_wire::pb::events::v1::{Event, ResolveRefusedEventsRequest, WebhookStatus};
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::BoxFuture;
 use parking_lot::Mutex;
@@ -221,4 +221,53 @@ async fn sender_leaves_the_shards_alone_until_the_upgrade_is_finalized() {
     f.cluster.link("north", &mut ann).await;
     f.pass(3).await;
     assert_eq!(endpoint.take(), "ann1");
+}
+
+#[tokio::test(start_paused = true)]
+async fn refused_events_survive_a_new_sender_until_an_operator_retries_or_drops_them() {
+    let f = Fixture::new().await;
+    let ops = f.cluster.client(&[OPS]);
+    let endpoint = Endpoint::new("push", Script::Refuse("ann"));
+    let _tasks = [f.start("a", &endpoint), f.start("b", &endpoint)];
+    f.account("ann").await;
+    for name in ["bob", "cleo"] {
+        f.pass(2).await;
+        f.account(name).await;
+        f.pass(330).await;
+    }
+    assert_eq!(endpoint.take(), "bob1 bob2 cleo1 cleo2");
+    f.cluster.groups.set_sole_leader("b");
+    f.pass(5).await;
+    let refused = ops.refused_events("push").await.unwrap();
+    let shown = Vec::from_iter(refused.iter().map(|it| (&it.account[..], &it.r#type[..], &it.error[..])));
+    assert_eq!(shown, [(&b"ann"[..], "account.registered", "status 503"), (b"ann", "session.linked", "status 503")]);
+    let status = f.statuses().await.remove(0);
+    assert_eq!((status.refused, status.lag_ms), (2, 0));
+
+    let all = ResolveRefusedEventsRequest { name: "push".into(), ..Default::default() };
+    let first = ResolveRefusedEventsRequest { id: refused[0].id.clone(), drop: true, ..all.clone() };
+    for request in [first, all] {
+        assert_eq!(ops.resolve_refused_events(request).await.unwrap(), 1);
+    }
+    *endpoint.script.lock() = Script::Accept;
+    f.pass(4).await;
+    assert_eq!(endpoint.take(), "ann2", "no accepted event is repeated");
+    assert!(ops.refused_events("push").await.unwrap().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_endpoint_is_told_of_a_restore_once() {
+    let f = Fixture::new().await;
+    f.cluster.groups.announce_nodes();
+    let endpoints = ["older", "newer"].map(|name| Endpoint::new(name, Script::Accept));
+    let run = async |endpoints: &[Arc<Endpoint>]| {
+        let tasks = Vec::from_iter(endpoints.iter().map(|endpoint| f.start("a", endpoint)));
+        f.pass(3).await;
+        tasks.iter().for_each(JoinHandle::abort);
+        Vec::from_iter(endpoints.iter().map(|endpoint| endpoint.take()))
+    };
+    assert_eq!(run(&endpoints[..1]).await, [""]);
+    f.cluster.groups.recover(f.cluster.groups.snapshot());
+    assert_eq!(run(&endpoints).await, ["RolledBack"; 2]);
+    assert_eq!(run(&endpoints).await, [""; 2]);
 }

@@ -273,6 +273,7 @@ impl Groups {
                     Record::Account(account) => {
                         *account = incarnation::account(account.as_ref().clone(), is_repairing).into()
                     }
+                    Record::Registry(registry) => registry.version += kindred_core::limits::INCARNATION_NUMBERS,
                     Record::Shard(shard) => {
                         *shard = incarnation::shard(shard.clone());
                         group.time_ms = shard.time_ms;
@@ -386,6 +387,7 @@ impl Groups {
         let region = self.region_of(shard);
         let is_compact = *self.cluster_version.lock() >= ClusterVersion::COMPACT_TICKETS
             && self.features.lock().contains(&Feature::LinkingPolicies);
+        let is_version_4 = *self.cluster_version.lock() >= ClusterVersion::ACCESS_REVOCATION;
         let records_events = *self.cluster_version.lock() >= ClusterVersion::EVENTS;
         let mut groups = self.groups.lock();
         let group = groups.get_mut(&shard).unwrap();
@@ -398,6 +400,7 @@ impl Groups {
             is_compact,
             event_retention_ms: if records_events { self.event_retention_ms.load(Ordering::SeqCst) } else { 0 },
             commands,
+            is_version_4,
         };
         let applied = apply(&group.memory, &entry, group.index, region).unwrap();
         group.memory.write(&applied.changes);

@@ -54,8 +54,14 @@ fn succession() -> (Vec<Invocation>, Vec<Invocation>) {
         let device_key = PublicKey::ed25519([1; 32]);
         directory.push(invocation(Command::Claim { account: account(), claim, home: region }, Principal::Cluster));
         directory.push(invocation(Command::MarkDeleted { account: account(), claim }, Principal::Cluster));
-        let register =
-            Command::Register { account: account(), claim, home: region, device_key, device: Device::default() };
+        let register = Command::Register {
+            account: account(),
+            claim,
+            home: region,
+            device_key,
+            device: Device::default(),
+            login: Default::default(),
+        };
         home.push(invocation(register, Principal::Key(device_key)));
         home.push(invocation(Command::Delete { account: account(), set_version }, Principal::Operator("ops".into())));
     }
@@ -146,8 +152,13 @@ fn later_account_in_another_region_beats_what_is_left_of_the_deleted_one() {
         let Some(Record::Account(ann)) = disk.get(AWAY, &Key::Account(id("ann"))) else { panic!("{context}: lost") };
         let claim = ClaimId::after_deletion(2);
         let home_epoch = ann.home_epoch;
-        let entry =
-            DirectoryEntry { account: id("ann"), claim, home: east, state: DirectoryState::Home { home_epoch } };
+        let entry = DirectoryEntry {
+            account: id("ann"),
+            claim,
+            home: east,
+            state: DirectoryState::Home { home_epoch },
+            logins_revoked_wall_ms: 0,
+        };
         assert_eq!(disk.directory_entry("ann"), Some(entry), "{context}");
         let left = [Key::Account, Key::Deleted, Key::Moved].map(|key| disk.get(HOME, &key(id("ann"))));
         assert_eq!(left, [None, None, Some(Record::Moved(ForwardingRecord { home: east, home_epoch }))], "{context}");

@@ -81,7 +81,14 @@ pub(super) fn claim_command(name: &str) -> Invocation {
 pub(super) fn register_command(name: &str) -> Invocation {
     let device_key = PublicKey::ed25519([name.as_bytes()[0]; 32]);
     let device = Device::default();
-    let command = Command::Register { account: id(name), claim: claim(name), home: RegionIndex(0), device_key, device };
+    let command = Command::Register {
+        account: id(name),
+        claim: claim(name),
+        home: RegionIndex(0),
+        device_key,
+        device,
+        login: Default::default(),
+    };
     invocation(command, Principal::Key(device_key))
 }
 
@@ -102,6 +109,7 @@ pub(super) fn entry(index: u64, command: Invocation) -> Entry {
         is_compact: true,
         event_retention_ms: 0,
         commands: vec![command],
+        is_version_4: false,
     }
 }
 

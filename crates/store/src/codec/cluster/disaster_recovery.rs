@@ -8,6 +8,7 @@ oneof_codec! {
         Revoke { gateway, sessions } = RevokeSessions,
         Publish(sessions) = Sessions,
         Readmit(session),
+        RequireRenewal(account),
     }
 }
 

@@ -19,6 +19,9 @@ changes_per_day = {{ .changesPerDay | default 10000 | int }}
 [webhooks.{{ $name }}]
 url = {{ toJson $webhook.url }}
 secret = "/etc/kindred/webhooks/{{ $name }}/secret"
+{{- with $webhook.types }}
+types = {{ toJson . }}
+{{- end }}
 {{- if $webhook.caConfigMap }}
 ca = "/etc/kindred/webhook-cas/{{ $name }}/ca.crt"
 {{- end }}

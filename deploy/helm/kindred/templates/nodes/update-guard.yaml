@@ -56,6 +56,17 @@ spec:
       message: >-
         the rolling update waits until every Kindred pod is ready, because stopping a second one can cost a shard its
         quorum. If an unready pod needs this update, delete that pod. See docs/how-to/kubernetes.md#upgrade
+    {{- with .Values.regions }}
+    {{- $regions := list }}
+    {{- range . }}{{ $regions = append $regions (print "kindred-" .name) }}{{ end }}
+    # The policy runs once for each StatefulSet. With another region's, it cannot see whether this one is scaling down.
+    - expression: >-
+        variables.isOwned || !variables.isReady || !(params.metadata.name in {{ toJson $regions }})
+        || variables.ready >= params.spec.replicas
+      messageExpression: >-
+        'a pod of ' + params.metadata.name + ' is not ready, and stopping a second one can cost a shard its quorum. To
+        go on anyway, delete this pod. See docs/how-to/kubernetes.md#run-in-several-regions'
+    {{- end }}
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

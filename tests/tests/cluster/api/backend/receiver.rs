@@ -20,7 +20,7 @@ use crate::support::wait_for;
 
 pub type Deliveries = Arc<Mutex<Vec<(Uri, HeaderMap, Bytes)>>>;
 
-/// Accepts deliveries on every path but `/moved`, which redirects.
+/// Accepts deliveries on every path but `/moved`, which redirects, and `/gone`.
 pub struct Receiver {
     pub url: String,
     pub deliveries: Deliveries,
@@ -33,9 +33,13 @@ impl Receiver {
 
     pub async fn start_with(tls: Option<TlsAcceptor>) -> Self {
         let receive = async |State(all): State<Deliveries>, uri: Uri, headers: HeaderMap, body: Bytes| {
-            let status = if uri.path() == "/moved" { StatusCode::TEMPORARY_REDIRECT } else { StatusCode::OK };
+            let status = match uri.path() {
+                "/moved" => StatusCode::TEMPORARY_REDIRECT,
+                "/gone" => StatusCode::GONE,
+                _ => StatusCode::OK,
+            };
             all.lock().push((uri, headers, body));
-            (status, [("location", "/elsewhere")]).into_response()
+            (status, [("location", "/elsewhere")], "no such user").into_response()
         };
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let deliveries = Deliveries::default();

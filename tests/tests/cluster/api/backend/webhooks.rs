@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 
 use super::receiver::{Receiver, about};
 use super::{App, SECRETS};
-use crate::support::wait_for;
+use crate::public_gateway::site::Site;
+use crate::support::{temp_dir, wait_for};
 
 #[tokio::test]
 async fn webhooks_survive_broken_neighbours_and_a_leader_kill() {
@@ -72,6 +73,31 @@ async fn consumers_behind_the_retention_are_told_about_the_gap() {
         assert_eq!(gap["data"], json!({ "reason": "expired" }));
         wait_for("a replay", async || app.operator.replay_webhook("live", 0).await.map_err(|it| it.to_string())).await;
         receiver.wait(1, |event| *event == gap).await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn an_operator_sees_retries_and_drops_what_a_filtered_endpoint_refuses() {
+    run_test(async {
+        let receiver = Receiver::start().await;
+        let dir = temp_dir();
+        let secret = dir.path().join("secret");
+        std::fs::write(&secret, SECRETS[0]).unwrap();
+        let endpoint = format!("url = '{}/gone', secret = {secret:?}, types = ['session.*']", receiver.url);
+        let site = Site::start_configured(&format!("webhooks.app = {{ {endpoint} }}")).await;
+        site.link(&mut site.register("ann").await).await;
+        for (attempts, action) in [(1, "retry"), (2, "drop")] {
+            let event = wait_for("a refusal", async || {
+                let is_listed = site.ctl("webhook list")["webhooks"][0]["refused"] == 1;
+                let event = is_listed.then(|| site.ctl("webhook refused app")["events"][0].take());
+                event.filter(|event| event["attempts"] == attempts).ok_or_else(String::new)
+            })
+            .await;
+            assert_eq!(["account", "type", "answer"].map(|key| &event[key]), ["ann", "session.linked", "no such user"]);
+            assert_eq!(site.ctl(&format!("webhook {action} app --account ann"))["count"], 1);
+        }
+        assert_eq!(site.ctl("webhook refused app")["events"], json!([]));
     })
     .await;
 }

@@ -42,6 +42,7 @@ fn register() -> Command {
         home: REGION,
         device_key: public_key(1),
         device: device(),
+        login: Default::default(),
     }
 }
 

@@ -84,8 +84,15 @@ fn tampered_commands(command: &Command) -> Vec<Command> {
         ]
     };
     match command.clone() {
-        Command::Register { account, claim, home, device_key, device } => other_device(&device)
-            .map(|device| Command::Register { account: account.clone(), claim, home, device_key, device })
+        Command::Register { account, claim, home, device_key, device, .. } => other_device(&device)
+            .map(|device| Command::Register {
+                account: account.clone(),
+                claim,
+                home,
+                device_key,
+                device,
+                login: Default::default(),
+            })
             .into(),
         Command::Open { ticket, device_key, method, requester, key, .. } => {
             let devices = other_device(&requester.device).map(|device| Requester { device, ..requester.clone() });

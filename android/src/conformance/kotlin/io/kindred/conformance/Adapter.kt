@@ -54,6 +54,7 @@ private class Adapter {
         "list" -> mapOf("sessions" to kindred.account().devices.map { it.id })
         "authorize" -> authorize(request)
         "handoff" -> handoff(request)
+        "useApi" -> mapOf("answers" to useApi(kindred, request.text("url")))
         "status" -> mapOf("condition" to kindred.status().condition.name.lowercase())
         else -> null
     }

@@ -16,6 +16,7 @@ import io.kindred.android.session.deleteAccount
 import io.kindred.android.session.identity
 import io.kindred.android.session.list
 import io.kindred.android.session.objectToRecovery
+import io.kindred.android.session.openWebSocket
 import io.kindred.android.session.scan
 import io.kindred.android.session.signOut
 import io.kindred.android.session.toAccount
@@ -35,6 +36,9 @@ import kotlinx.coroutines.sync.withLock
 import okhttp3.HttpUrl
 import okhttp3.Interceptor
 import okhttp3.OkHttpClient
+import okhttp3.Request
+import okhttp3.WebSocket
+import okhttp3.WebSocketListener
 import kotlin.time.Duration
 import kotlin.time.Duration.Companion.seconds
 
@@ -180,6 +184,14 @@ public class Kindred(
      * it to the client that this `Kindred` uses.
      */
     public fun interceptor(apiUrl: String): Interceptor = DpopInterceptor(client, parseUrl(apiUrl, "apiUrl").origin)
+
+    /**
+     * Like `http.newWebSocket`, for a server that uses Kindred's package for Node or Python. It returns once the server
+     * has accepted this session, and [listener] hears nothing before that. After the close code 4401, call [account] to
+     * learn whether the session has ended.
+     */
+    public suspend fun openWebSocket(http: OkHttpClient, request: Request, listener: WebSocketListener): WebSocket =
+        client.identity().openWebSocket(http, request, listener, client.operation(Purpose.API_REQUEST))
 
     /** Asks the service about its condition, without a session. An outage is an answer here, not an exception. */
     public suspend fun status(): ServiceStatus = gateway.serviceStatus(client.operation(Purpose.READ_ACCOUNT))

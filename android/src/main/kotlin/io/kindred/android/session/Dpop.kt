@@ -23,6 +23,7 @@ internal suspend fun Identity.authorize(
     method: String,
     url: HttpUrl,
     operation: Operation,
+    nonce: String? = client.gateway.dpopNonces[url.origin],
 ): Map<String, String> {
     val claims =
         listOfNotNull(
@@ -31,7 +32,7 @@ internal suspend fun Identity.authorize(
             "htu" to quote(url.bare.toString()),
             "iat" to "${(System.currentTimeMillis() - record().clockAheadMs) / 1000}",
             "ath" to quote(token.utf8().sha256().base64Url()),
-            client.gateway.dpopNonces[url.origin]?.let { "nonce" to quote(it) },
+            nonce?.let { "nonce" to quote(it) },
         ).joinToString(",", "{", "}") { (name, value) -> "\"$name\":$value" }
     val header = """{"typ":"dpop+jwt","alg":"ES256","jwk":${P256.jwk(key.publicKey)}}"""
     val input = "${header.utf8().base64Url()}.${claims.utf8().base64Url()}"

@@ -7,6 +7,8 @@
 //!
 //! [`RunState::side_recorder`]: crate::workload::run_state::RunState::side_recorder
 
+mod revocation;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,6 +37,8 @@ use crate::workload::spec::WorkloadSpec;
 pub const RULE: &str = "succession";
 /// The rule about registering a deleted id.
 pub const REUSE_RULE: &str = "deleted_account_applies";
+/// The rule about revoked logins.
+pub const ACCESS_RULE: &str = "revoked_access_returns";
 
 /// Begins the id of each of these accounts.
 pub const PREFIX: &str = "heir";
@@ -77,10 +81,14 @@ pub async fn run(clients: &Clients, spec: &WorkloadSpec) {
 
 impl Succession<'_> {
     async fn run(mut self, reuses_deleted_ids: bool) -> Option<()> {
+        Box::pin(self.revoke_unknown_id()).await;
         for _ in 0..4 {
             for _ in self.account.companions().len()..self.rng.random_range(0..3) {
                 let options = self.link_options();
                 self.account.link(&self.account.actor("phone"), &options).await;
+            }
+            if self.rollout() == Rollout::Finalized && self.rng.random_bool(0.3) {
+                Box::pin(self.change_password()).await?;
             }
             match self.rng.random_range(0..if reuses_deleted_ids { 4 } else { 3 }) {
                 0 | 1 => self.sign_out_and_log_in().await?,
@@ -199,8 +207,13 @@ impl Succession<'_> {
         let before = self.call(async |caller, _| caller.list(&id).await).await.ok()?;
         self.maybe_migrate().await;
         let link_requests = self.link_requests();
+        let recoveries = self.recoveries();
+        let is_revoked = self.rng.random_bool(0.5) && self.revoke(&id, false).await.is_some();
         self.call(async |caller, request| caller.delete(&id, Some(&old), request).await).await.ok()?;
 
+        if is_revoked || (self.rng.random_bool(0.5) && self.revoke(&id, false).await.is_some()) {
+            self.expect_no_registration(&id, recoveries).await?;
+        }
         let companions = self.account.companions();
         let new = self.register_again().await?;
         self.maybe_migrate().await;

@@ -1,0 +1,107 @@
+//! The rules of [`Mode::Strict`](super::Mode::Strict), which the packages for Node and Python also follow.
+
+pub(super) mod floors;
+pub(super) mod pauses;
+
+use std::sync::Arc;
+
+use kindred_wire::reason::Reason;
+use tonic::Status;
+
+use self::pauses::Pauses;
+use super::state::GatewayState;
+use crate::revocations::{Feed, FeedEvent};
+
+/// How long after its last contact a gateway that the cluster refuses accepts sessions.
+const REFUSED_TRUST_MS: i64 = 5_000;
+/// A shard that has not reported this long after the last part of any snapshot counts as down.
+const SHARD_DOWN_MS: i64 = 3_000;
+/// The TLS errors that show a running node. They reach this crate only as text. A node's own expired certificate is an
+/// outage.
+const TLS_REFUSALS: [&str; 8] = [
+    "UnknownCA",
+    "CertificateUnknown",
+    "CertificateExpired",
+    "BadCertificate",
+    "DecryptError",
+    "UnknownIssuer",
+    "BadSignature",
+    "NotValidForName",
+];
+
+pub(super) struct StrictRules {
+    pauses: Arc<Pauses>,
+    enforces_locks: bool,
+    nodes: usize,
+    /// The latest pause that the stream is newer than.
+    resumed_ms: Option<i64>,
+    /// Failures since the last contact or pause, and the latest refusal among them.
+    failures: usize,
+    refusal: Option<String>,
+    last_snapshot_ms: Option<i64>,
+}
+
+impl StrictRules {
+    pub(super) fn new(pauses: Arc<Pauses>, enforces_locks: bool, nodes: usize) -> Self {
+        Self { pauses, enforces_locks, nodes, resumed_ms: None, failures: 0, refusal: None, last_snapshot_ms: None }
+    }
+
+    /// Sees each event, or `None` for a failure, before the state does. Returns the event if it should be applied.
+    pub(super) fn observe(
+        &mut self,
+        event: Option<FeedEvent>,
+        feed: &mut Feed,
+        state: &GatewayState,
+    ) -> Option<FeedEvent> {
+        let now_ms = state.now_ms();
+        let details = feed.details.get_or_insert_default();
+        for floor in details.floors.drain(..).filter(|floor| self.enforces_locks || !floor.lock) {
+            state.floors.raise(&floor, now_ms);
+        }
+        let resumed_ms = self.pauses.detect(state);
+        if std::mem::replace(&mut self.resumed_ms, resumed_ms) != resumed_ms {
+            self.failures = 0;
+            // The heartbeats that were buffered during the pause would pass for current.
+            feed.fail_over(Status::aborted("this process was paused"));
+            return event.filter(|event| !matches!(event, FeedEvent::Alive { .. }));
+        }
+        match &event {
+            None => self.on_failure(feed.last_error()?, state),
+            Some(FeedEvent::Snapshot { .. }) => self.last_snapshot_ms = Some(now_ms),
+            Some(FeedEvent::Alive { age_ms, .. }) if *age_ms <= REFUSED_TRUST_MS.unsigned_abs() => {
+                self.failures = 0;
+                self.refusal = None;
+                state.limit_trust(i64::MAX);
+                if details.wall_ms > 0 {
+                    state.set_clock(details.wall_ms);
+                }
+                if now_ms - *self.last_snapshot_ms.get_or_insert(now_ms) >= SHARD_DOWN_MS && state.age_ms().is_none() {
+                    state.update_revocations(|revoked, _| revoked.regions.clone_from(&details.regions));
+                }
+            }
+            Some(_) => {}
+        }
+        event
+    }
+
+    /// Once every node has failed, decides between an outage and a refusal.
+    fn on_failure(&mut self, status: &Status, state: &GatewayState) {
+        let text = format!("{status:?}");
+        let tls = TLS_REFUSALS.into_iter().find(|name| text.contains(name));
+        if let Some(cause) = tls.or((Reason::of(status) == Some(Reason::CallerNotAllowed)).then(|| status.message()))
+            && self.refusal.replace(cause.to_owned()).is_none()
+        {
+            tracing::warn!(
+                cause,
+                "a node and this gateway do not trust each other; check the certificate, CA and role"
+            );
+        }
+        self.failures += 1;
+        if self.failures >= self.nodes {
+            if self.refusal.is_some() {
+                state.limit_trust(if self.resumed_ms >= Some(state.sync_ms().1) { 0 } else { REFUSED_TRUST_MS });
+            }
+            self.pauses.give_up_soon(state);
+        }
+    }
+}

@@ -1,0 +1,30 @@
+//! What the feed carries besides its events, whose type is closed.
+
+use std::collections::BTreeMap;
+
+use kindred_wire::pb::edge::v1::watch_reply::Event;
+use kindred_wire::pb::edge::v1::{TokenFloor, WatchReply};
+
+#[derive(Default)]
+pub(crate) struct FeedDetails {
+    /// The reader drains them before it applies an event.
+    pub(crate) floors: Vec<TokenFloor>,
+    /// By shard.
+    pub(crate) regions: BTreeMap<u32, String>,
+    /// The node's clock in the latest message; 0 if that has none.
+    pub(crate) wall_ms: u64,
+}
+
+impl FeedDetails {
+    pub(super) fn take_from(&mut self, reply: &mut WatchReply) {
+        self.wall_ms = reply.wall_ms;
+        if !reply.regions.is_empty() {
+            self.regions = reply.shards.iter().copied().zip(reply.regions.drain(..)).collect();
+        }
+        match &mut reply.event {
+            Some(Event::Ended(ended)) => self.floors.append(&mut ended.token_floors),
+            Some(Event::Snapshot(part)) => self.floors.append(&mut part.token_floors),
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! Once an operator has revoked an id, no earlier login registers or recovers it, whether its account exists, was
+//! deleted or never existed (I47). Every rule that gives an id a primary for a login calls [`require_later_login`].
+
+use kindred_core::id::{AccountId, ClaimId, RegionIndex};
+use kindred_core::model::{DirectoryEntry, DirectoryState, EndReason, Rejection, Role};
+use kindred_core::state_machine::command::Principal;
+use kindred_core::state_machine::outcome::{Outcome, Reply};
+
+use super::permissions::Caller;
+use super::sign_out::with_reason;
+use super::{Account, Model, Status, Step, require};
+
+pub(super) const OLD_LOGIN: Rejection = Rejection::InvalidRequest("login");
+
+/// A revocation that is further in the future than the login is in the past comes from a faulty clock.
+pub(super) fn require_later_login(step: &Step<'_>, login_age_ms: u64, revoked_wall_ms: u64) -> Result<(), Rejection> {
+    let login_ms = step.wall_ms.saturating_sub(login_age_ms);
+    let limit_ms = step.wall_ms.saturating_add(login_age_ms);
+    require(revoked_wall_ms <= login_ms || limit_ms <= revoked_wall_ms, OLD_LOGIN)
+}
+
+pub(super) fn unclaimed_entry(id: &AccountId) -> DirectoryEntry {
+    DirectoryEntry {
+        account: id.clone(),
+        claim: ClaimId([0; 16]),
+        home: RegionIndex(0),
+        state: DirectoryState::Unclaimed,
+        logins_revoked_wall_ms: 0,
+    }
+}
+
+impl Account {
+    /// The primary stays, and so does the waiting period for replacing it.
+    pub(super) fn revoke_access(&mut self, step: &Step<'_>, end_companions: bool, set_version: u64) -> Reply {
+        if self.status != Status::Live {
+            require(matches!(step.invocation.principal, Principal::Operator(_)), Rejection::AccountNotFound)?;
+            self.logins_revoked_wall_ms = step.wall_ms;
+            return Ok(Outcome::Done);
+        }
+        require(matches!(self.caller(&step.invocation.principal)?, Caller::Operator), Rejection::CallerNotAllowed)?;
+        let mut tombstones = Vec::new();
+        if end_companions {
+            self.require_version(set_version)?;
+            let ends = with_reason(&self.ids(|session| session.role == Role::Companion), EndReason::AdminRevoked);
+            tombstones = self.change_set(step, &step.cause(), None, &ends);
+            self.auth_epoch += 1;
+        }
+        self.logins_revoked_wall_ms = step.wall_ms;
+        self.cancel_recovery(step);
+        Ok(Outcome::EndedOthers { tombstones, set_version: self.set_version, auth_epoch: self.auth_epoch })
+    }
+}
+
+impl Model {
+    /// After a claim, only the home region can keep a registration out.
+    pub(super) fn revoke_unclaimed(&mut self, step: &Step<'_>, id: &AccountId) -> Reply {
+        let entry = self.directory.entry(id.clone()).or_insert_with(|| unclaimed_entry(id));
+        if entry.state != DirectoryState::Unclaimed {
+            return Ok(Outcome::Claimed(entry.clone()));
+        }
+        entry.logins_revoked_wall_ms = step.wall_ms;
+        Ok(Outcome::Done)
+    }
+}
