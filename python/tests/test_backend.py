@@ -50,14 +50,13 @@ def test_each_call_and_its_events(cluster):
     assert run(backend.delete_account(account, reason="left")) == [phone.session]
 
     found = run(events_until(backend.events(since_ms=0), account, events.AccountDeleted))
-    kinds = [events.AccountRegistered, *[events.SessionLinked] * 2, events.AccountLocked, events.AccountUnlocked]
-    kinds += [*[events.SessionEnded] * 3, events.AccountDeleted]
+    kinds = [events.AccountRegistered, *[events.SessionLinked] * 2, *[events.SessionEnded] * 3, events.AccountDeleted]
     assert [type(event) for event in found] == kinds
     assert [event.sequence for event in found] == list(range(found[0].sequence, found[0].sequence + len(kinds)))
     assert {event.generation for event in found} == {listed.generation} == {0}
     assert (found[1].session.name, found[1].approver) == ("Ann's laptop é", phone.session)
-    assert (found[6].session.id, found[6].actor.type) == (tablet.session, "backend")
-    assert (found[6].actor.reason, found[6].timestamp.utcoffset().total_seconds()) == ("password_changed", 0)
+    assert (found[4].session.id, found[4].actor.type) == (tablet.session, "backend")
+    assert (found[4].actor.reason, found[4].timestamp.utcoffset().total_seconds()) == ("password_changed", 0)
 
 
 @pytest.mark.parametrize("call", ["revoke_access", "sign_out_all", "cancel_recovery"])

@@ -22,7 +22,8 @@ export interface WebSocketOptions extends CallOptions {
  * Opens a WebSocket and proves this device's session to the server. Add message listeners as soon as it resolves.
  *
  * A refusal rejects with PROOF_INVALID, and any other close with UNREACHABLE; `metadata` has the `close_code` and
- * `close_reason`. After a refusal it asks the cluster and tries once more, so SIGNED_OUT is the cluster's own answer.
+ * `close_reason`. If the token was refused, it asks the cluster and tries once more, so SIGNED_OUT is the cluster's own
+ * answer.
  */
 export async function openWebSocket(
   kindred: Kindred,
@@ -35,11 +36,12 @@ export async function openWebSocket(
       return await connect(kindred, target, options, signal);
     } catch (refusal) {
       if (!hasReason(refusal, 'PROOF_INVALID')) throw refusal;
+      const verdict = (refusal as KindredError).metadata.close_reason?.split(' ')[0];
+      if (verdict === 'PROOF_INVALID') throw refusal;
       // A close code proves nothing. This read finds a tombstone, or renews a token that the cluster also refuses.
       await kindred.listDevices({ signal });
       // The cluster itself accepts a token that is below a floor.
-      if ((refusal as KindredError).metadata.close_reason?.startsWith('STALE'))
-        await kindred.token({ signal, renew: true });
+      if (verdict === 'STALE') await kindred.token({ signal, renew: true });
       return connect(kindred, target, options, signal);
     }
   });

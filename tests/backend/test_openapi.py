@@ -82,10 +82,13 @@ def test_successful_replies_and_stream_lines_match_their_schemas(cluster: Cluste
     [listed] = call("/v1/list-sessions", {"account": "ann"})
     [session] = [session["id"] for session in listed["sessions"]]
     change = {"account": "ann", "reason": "test"}
+    assert call("/v1/revoke-access", change) == [{"sessions": []}]
+    assert call("/v1/cancel-recovery", {**change, "recovery": session}) == [{"cancelled": False}]
     assert call("/v1/lock", change) == call("/v1/unlock", change) == [{}]
     assert call("/v1/sign-out", {**change, "session": session}) == [{"sessions": [session]}]
     assert call("/v1/sign-out-all", change) == call("/v1/delete-account", change) == [{"sessions": []}]
-    assert {line["type"] for line in call("/v1/follow", {}, "sync")} == {"keys", "revoked", "checkpoint"}
+    followed = call("/v1/follow", {}, "sync")
+    assert {line["type"] for line in followed} == {"keys", "revoked", "token_floors", "checkpoint"}
     events = call("/v1/events", {"since_ms": 0}, "account.deleted")
     assert [line["type"] for line in events if "id" in line] == [
         "account.registered",
@@ -100,4 +103,4 @@ def test_schemathesis_finds_no_fault(cluster: Cluster, tmp_path: Path) -> None:
     command += ["--checks=all", f"--header=Authorization: {cluster.authorization}"]
     variables = {**environment(), "PYTHONPATH": str(HERE), "PYTHONDONTWRITEBYTECODE": "1"}
     result = subprocess.run(command, cwd=tmp_path, env=variables, capture_output=True, text=True, timeout=WAIT_SECONDS)
-    assert result.returncode == 0 and "Tested: 8" in result.stdout, result.stdout + result.stderr
+    assert result.returncode == 0 and "Tested: 10" in result.stdout, result.stdout + result.stderr

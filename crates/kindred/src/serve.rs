@@ -340,7 +340,11 @@ fn node_options(
         snapshot_rate: config.raft.snapshot_rate()?,
         account_recovery_wait: config.account_recovery.wait()?,
         reuses_deleted_ids: config.accounts.reuse_deleted_ids,
-        events: EventOptions { retention: config.events.retention()?, webhooks: setup.webhooks.clone() },
+        events: EventOptions {
+            retention: config.events.retention()?,
+            locks: config.events.locks,
+            webhooks: setup.webhooks.clone(),
+        },
         features: config.features(),
         map: shard_map(config),
         keks: keks.keks(),

@@ -142,13 +142,15 @@ pub fn shared_settings(
 pub struct EventOptions {
     /// How long events are kept. With zero, the shards that this node leads record none.
     pub retention: Duration,
+    /// Whether locks have events.
+    pub locks: bool,
     /// The endpoints to which this node sends events while it leads the metadata shard.
     pub webhooks: Vec<Arc<dyn WebhookEndpoint>>,
 }
 
 impl Default for EventOptions {
     fn default() -> Self {
-        Self { retention: Duration::from_millis(EVENT_RETENTION_MS_DEFAULT), webhooks: Vec::new() }
+        Self { retention: Duration::from_millis(EVENT_RETENTION_MS_DEFAULT), locks: false, webhooks: Vec::new() }
     }
 }
 
@@ -274,6 +276,7 @@ impl Node {
             timings: Timings { heartbeat_ms, election_min_ms, election_max_ms },
             snapshot_every: snapshot_every_entries,
             event_retention: options.events.retention,
+            has_lock_events: options.events.locks,
             failpoints: hook.clone(),
             vault: vault.clone(),
         })

@@ -29,7 +29,9 @@ let settings: ServerOptions;
 
 beforeAll(async () => {
   const webhook = `${await listen(receiverServer)}/webhook`;
-  dev = start(kindredBin(), ['dev', '--port', '0', '--output', 'json', '--log', 'error', '--webhook', webhook]);
+  dev = start(kindredBin(), ['dev', '--port', '0', '--output', 'json', '--log', 'error', '--webhook', webhook], {
+    env: { ...process.env, KINDRED_EVENTS__LOCKS: 'true' },
+  });
   cluster = JSON.parse(await dev.nextLine());
   settings = {
     backendUrl: cluster.backend.urls,

@@ -272,7 +272,11 @@ impl SimNode {
             snapshot_rate: setup.snapshot_rate,
             account_recovery_wait: Some(ACCOUNT_RECOVERY_WAIT),
             reuses_deleted_ids: setup.reuses_deleted_ids,
-            events: EventOptions { retention: setup.event_retention, webhooks: self.webhooks.lock().clone() },
+            events: EventOptions {
+                retention: setup.event_retention,
+                locks: true,
+                webhooks: self.webhooks.lock().clone(),
+            },
             admission: setup.admission,
             map: setup.map(),
             keks: setup.keks(self.index, self.misconfigured.load(Ordering::Relaxed)),

@@ -73,17 +73,20 @@ def backup_and_restore(context: Context) -> None:
 
 
 def per_shard_restore(context: Context) -> None:
-    """The CronJob saves per shard, and two of three pods restore the backup"""
+    """The CronJob saves per shard, and two of three pods restore the backup beside the running gateways"""
     # A cluster of its own, which has had no restore, and whose values no later scenario inherits.
     context.is_usable = False
     kindred = context.chart()
     context.is_usable = False
     kindred.sh("upgrade --set 'backup.perShard=true,restore.nodes={kindred-0,kindred-1}'")
-    output = back_up_and_restore(context, kindred)
+    kindred.sh("upgrade --set gateway.enabled=true,gateway.openRegistration=true")
+    output = back_up_and_restore(context, kindred, keeps_namespace=True)
+    logs = kindred.sh("kube logs --selector app.kubernetes.io/name=kindred-gateway --tail -1")
+    require("replaying revocations" in logs, f"no gateway replayed a sign-out:\n{logs}")
     require("kindred-0 is now part of the cluster" in output, f"the restore was not divided:\n{output}")
 
 
-def back_up_and_restore(context: Context, kindred: Deployment) -> str:
+def back_up_and_restore(context: Context, kindred: Deployment, *, keeps_namespace: bool = False) -> str:
     """Follows the guide under load. Returns the output of its restore."""
     with seaweedfs(context.directory / "seaweedfs.log") as storage, context.load(kindred, Allow.OUTAGE) as load:
         load.send("checkpoint")
@@ -91,7 +94,10 @@ def back_up_and_restore(context: Context, kindred: Deployment) -> str:
         kindred.sh("upgrade --set 'backup.schedule=0 0 29 2 *'")
         kindred.follow("backup", **storage)
         load.send("pause")
-        kindred.sh('kubectl delete namespace "$NAMESPACE" --timeout 3m')
+        if keeps_namespace:
+            kindred.follow("prepare-restore")
+        else:
+            kindred.sh('kubectl delete namespace "$NAMESPACE" --timeout 3m')
         load.send("resume")
         output = kindred.follow("restore", **storage)
         kindred.await_healthy()

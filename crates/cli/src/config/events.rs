@@ -18,11 +18,14 @@ const NAME_BYTES_MAX: usize = 32;
 pub struct Events {
     /// How long events are kept for streams and webhooks; 1s to 30d, or `off` to record none.
     pub retention: String,
+    /// Also record `account.locked` and `account.unlocked`. Set it on every node. It needs cluster version 4.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub locks: bool,
 }
 
 impl Default for Events {
     fn default() -> Self {
-        Self { retention: format!("{}h", EVENT_RETENTION_MS_DEFAULT / 3_600_000) }
+        Self { retention: format!("{}h", EVENT_RETENTION_MS_DEFAULT / 3_600_000), locks: false }
     }
 }
 

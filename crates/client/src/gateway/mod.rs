@@ -200,7 +200,7 @@ impl Gateway {
         let _ = self.state.is_ready().wait_for(|is_ready| *is_ready).await;
     }
 
-    /// In a strict [`Mode`], waits after a pause of this process until the missed revocations have arrived, or for 10 s.
+    /// In a strict [`Mode`], waits after a pause of this process until the missed revocations arrive, or for 10 s.
     pub async fn caught_up(&self) {
         while self.pauses.as_ref().is_some_and(|pauses| pauses.is_catching_up(&self.state)) {
             sleep(CATCH_UP_POLL_INTERVAL).await;
@@ -223,8 +223,8 @@ impl Gateway {
         self.critical.panicked().await
     }
 
-    /// Checks a token locally. Gateways are not notified of account locks, so this returns [`Verdict::Suspended`] only
-    /// for a session that was unlinked while its home region was unreachable.
+    /// Checks a token locally. It returns [`Verdict::Suspended`] only for a session that was unlinked while its home
+    /// region was unreachable. For account locks, see [`Mode::StrictWithLocks`].
     pub fn check(&self, token: &str) -> Verdict {
         self.state.check(token, None)
     }
@@ -254,6 +254,7 @@ impl Gateway {
         let Ok(Ok(reply)) = timeout(CONFIRM_TIMEOUT, self.client.validate(request)).await else { return undetermined };
         match reply.verdict {
             // A lagging replica must not override a known revocation.
+            Some(NodeVerdict::Valid(_)) if self.is_below_floor(token) => self.check(token),
             Some(NodeVerdict::Valid(_)) => self.state.denied(&session.id).unwrap_or(Verdict::Valid(session)),
             Some(NodeVerdict::SignedOut(received)) => match tombstone(received.tombstone.as_ref(), &session.id) {
                 Some(ended) => {

@@ -22,7 +22,7 @@ async fn fuzzed_message_is_rejected_or_advances_the_position() {
     let suspensions = vec![pb::SuspensionNotice { session: raw(&[4; 16]), since_ms: 1, keep_ms: 2 }];
     let events = [
         Event::Ended(pb::Ended { previous: Some(at(4)), revocations: revocations.clone(), ..Default::default() }),
-        Event::Ended(pb::Ended { previous: Some(at(4)), revocations: Vec::new(), suspensions }),
+        Event::Ended(pb::Ended { previous: Some(at(4)), revocations: Vec::new(), suspensions, ..Default::default() }),
         Event::Snapshot(pb::SnapshotPart { revocations, last: true, ..Default::default() }),
         Event::Alive(pb::Alive { age_ms: 5, key_set_version: 1 }),
     ];

@@ -39,6 +39,8 @@ pub struct Entry {
     pub event_retention_ms: u64,
     /// Whether the commands of earlier cluster versions follow the rules of [`crate::account::access`].
     pub is_version_4: bool,
+    /// Whether locks have events. They take sequence numbers, so an operator must ask for them.
+    pub has_lock_events: bool,
     /// The commands, in order; at most [`crate::limits::ENTRY_COMMANDS_MAX`].
     pub commands: Vec<Invocation>,
 }

@@ -85,6 +85,9 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     let following = sign_outs.clone();
     tasks.spawn("sign-out log", async move {
         following.ready().await;
+        if let Err(error) = following.save().await {
+            tracing::warn!(%error, "cannot write --state-file, so a restart will forget the sign-outs");
+        }
         tracing::info!("the gateway has the recent sign-outs, and will replay them after a restore");
     });
     let listener = TcpListener::bind(&args.listen).await.map_err(|error| cannot_listen(&args.listen, &error))?;

@@ -45,7 +45,7 @@ impl Checks for ChecksService {
                 with_reason(&status, Code::InvalidArgument, Reason::InvalidRequest)
             };
             let holder = PublicKey::from_slice(&holder).ok_or_else(invalid)?;
-            Outcome::Checked(self.0.gateway.check_with_key(&token, &holder))
+            Outcome::of_token(&self.0, &token, self.0.gateway.check_with_key(&token, &holder))
         };
         Ok(Response::new(to_reply(&outcome, Scheme::Bearer)))
     }

@@ -73,6 +73,8 @@ pub struct Args {
           value_parser = clap::value_parser!(u64).range(1_000..=100_000_000))]
     tokens: u64,
     /// Refuse the tokens of a locked account as STALE. It needs cluster version 4.
+    ///
+    /// When you add this flag, delete the --file, or the sidecar misses the locks that already exist.
     #[arg(long)]
     enforce_locks: bool,
     #[command(flatten)]

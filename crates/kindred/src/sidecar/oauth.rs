@@ -183,6 +183,9 @@ async fn unlink(nodes: &Client, token: &str) -> Response {
 
 /// Returns the introspection response, or `None` if the verdict is undetermined.
 fn introspection(outcome: &Outcome) -> Option<Value> {
+    if matches!(outcome, Outcome::BelowFloor) {
+        return Some(json!({ "active": false }));
+    }
     let Outcome::Checked(verdict) = outcome else {
         // The caller has to tell the device what is wrong with the proof.
         let reason = outcome.text(Scheme::Dpop).reason;

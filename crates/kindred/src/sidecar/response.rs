@@ -41,12 +41,16 @@ impl Outcome {
     pub(super) fn of(checker: &Checker, request: Option<&Request<'_>>) -> Self {
         let Some(request) = request else { return Self::NoToken };
         match checker.check(request) {
-            Ok(Verdict::Stale(TokenError::Expired)) if checker.gateway.is_below_floor(request.token) => {
-                Self::BelowFloor
-            }
-            Ok(verdict) => Self::Checked(verdict),
+            Ok(verdict) => Self::of_token(checker, request.token, verdict),
             Err(dpop::Error::Overloaded) => Self::Checked(OVERLOADED),
             Err(error) => Self::Refused(error, checker.verifier.explain(request, error)),
+        }
+    }
+
+    pub(super) fn of_token(checker: &Checker, token: &str, verdict: Verdict) -> Self {
+        match verdict {
+            Verdict::Stale(TokenError::Expired) if checker.gateway.is_below_floor(token) => Self::BelowFloor,
+            other => Self::Checked(other),
         }
     }
 

@@ -280,6 +280,7 @@ impl Rebuild<'_> {
                 event_retention_ms: self.event_retention_ms(),
                 commands,
                 is_version_4: self.is_version_4(),
+                has_lock_events: false,
             },
         )
     }

@@ -43,6 +43,7 @@ pub(crate) struct ReplicaFactory {
     pub(crate) verifier: BatchVerifier,
     pub(crate) waves: Arc<Waves>,
     pub(crate) event_retention_ms: u64,
+    pub(crate) has_lock_events: bool,
     pub(crate) replica_reports: Arc<ReplicaReports>,
     pub(crate) peers: Arc<PeerPool>,
     pub(crate) observer: ObserverSlot,
@@ -89,6 +90,7 @@ impl ReplicaFactory {
             verifier: self.verifier.clone(),
             waves: self.waves.clone(),
             event_retention_ms: self.event_retention_ms,
+            has_lock_events: self.has_lock_events,
         };
         let network = Network::new(self.peers.clone(), self.snapshots.clone(), shard.0);
         let started = Replica::start(parts, self.raft_config.clone(), network).await;

@@ -44,6 +44,7 @@ pub struct Proposer {
     env: Env,
     identity: Arc<Identity>,
     event_retention_ms: u64,
+    has_lock_events: bool,
     entry_commands: Histogram,
     proposal_seconds: Histogram,
     /// Term and monotonic time of this replica's latest proposal.
@@ -53,13 +54,21 @@ pub struct Proposer {
 }
 
 impl Proposer {
-    pub fn new(raft: Raft, state: Arc<State>, env: Env, identity: Arc<Identity>, event_retention_ms: u64) -> Self {
+    pub fn new(
+        raft: Raft,
+        state: Arc<State>,
+        env: Env,
+        identity: Arc<Identity>,
+        event_retention_ms: u64,
+        has_lock_events: bool,
+    ) -> Self {
         Self {
             raft,
             state,
             env,
             identity,
             event_retention_ms,
+            has_lock_events,
             entry_commands: metrics::histogram!(crate::metrics::ENTRY_COMMANDS),
             proposal_seconds: metrics::histogram!(crate::metrics::PROPOSAL_SECONDS),
             previous: None,
@@ -160,6 +169,8 @@ impl Proposer {
             event_retention_ms: if records_events { self.event_retention_ms } else { 0 },
             commands,
             is_version_4: self.identity.cluster_has_reached(ClusterVersion::ACCESS_REVOCATION),
+            has_lock_events: self.has_lock_events
+                && self.identity.cluster_has_reached(ClusterVersion::ACCESS_REVOCATION),
         })
     }
 }

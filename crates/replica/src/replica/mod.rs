@@ -98,6 +98,7 @@ pub struct ReplicaParts {
     pub verifier: BatchVerifier,
     pub(crate) waves: Arc<Waves>,
     pub event_retention_ms: u64,
+    pub has_lock_events: bool,
 }
 
 impl Replica {
@@ -117,6 +118,7 @@ impl Replica {
             parts.env.clone(),
             parts.identity.clone(),
             parts.event_retention_ms,
+            parts.has_lock_events,
         );
         Ok(Self {
             id: parts.id,

@@ -92,6 +92,7 @@ fn lifecycle(
         disk_space: base.disk_space.clone(),
         keyring: base.keyring.clone(),
         verifier: base.verifier.clone(),
+        has_lock_events: options.has_lock_events,
         event_retention_ms: u64::try_from(options.event_retention.as_millis()).unwrap_or(u64::MAX),
         replica_reports: base.replica_reports.clone(),
         peers: base.peers.clone(),

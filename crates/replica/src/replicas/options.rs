@@ -43,6 +43,7 @@ pub struct Options {
     pub split_above: Option<u64>,
     /// How long the events of the entries that this node proposes are kept. With zero they have none.
     pub event_retention: Duration,
+    pub has_lock_events: bool,
     pub failpoints: Arc<dyn FailpointHook>,
     /// Generates and decrypts the secret keys of the regions whose shards this node may lead.
     pub vault: Arc<dyn Vault>,

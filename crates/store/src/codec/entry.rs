@@ -4,7 +4,8 @@ use kindred_core::state_machine::command::{Command, Decision, Entry, Invocation,
 
 struct_codec! {
     Entry = Entry {
-        elapsed_ms, wall_ms, entropy, commands, assigns_status_indexes, is_compact, event_retention_ms, is_version_4
+        elapsed_ms, wall_ms, entropy, commands, assigns_status_indexes, is_compact, event_retention_ms, is_version_4,
+        has_lock_events
     }
     Invocation = Invocation { request, policy_version, principal, command }
 }

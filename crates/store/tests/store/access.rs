@@ -67,7 +67,7 @@ fn records() -> [(Key, Record); 5] {
 
 #[test]
 fn round_trips_and_matches_golden_file() {
-    let tick = Entry { is_version_4: true, ..entry_of(Command::Tick) };
+    let tick = Entry { is_version_4: true, has_lock_events: true, ..entry_of(Command::Tick) };
     let entries: Vec<_> = commands().into_iter().map(entry_of).chain([tick]).collect();
     let query = Query::HeldEvents("push".into(), 4);
     let answer = Answer::HeldEvents(vec![(5, vec![6])]);

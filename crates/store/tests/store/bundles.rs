@@ -137,6 +137,7 @@ fn stubs_round_trip() {
         event_retention_ms: 0,
         commands: vec![invocation],
         is_version_4: false,
+        has_lock_events: false,
     };
     check_entry(entry);
     let before = UnexpectedSession { session: stub.session, seq: stub.seq, state: StoredState::EndedBefore(stub) };

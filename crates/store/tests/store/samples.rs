@@ -511,6 +511,7 @@ pub fn entry(commands: Vec<Invocation>) -> Entry {
         event_retention_ms: 0,
         commands,
         is_version_4: false,
+        has_lock_events: false,
     }
 }
 

@@ -81,6 +81,6 @@ fn primary_signs_out_with_the_priority_of_an_unlink_and_events_are_for_operators
         priority("/kindred.session.v1.Session/Unlink")
     );
     let events: Vec<_> = METHODS.iter().filter(|method| method.name().starts_with("kindred.events.")).collect();
-    assert_eq!(events.len(), 3);
+    assert_eq!(events.len(), 5);
     assert!(events.iter().all(|method| method.roles == [Role::Operator] && method.public.is_none()));
 }

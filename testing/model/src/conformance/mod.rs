@@ -197,6 +197,7 @@ impl Conformance {
             wall_ms: entry.wall_ms,
             is_compact: entry.is_compact,
             is_version_4: entry.is_version_4,
+            has_lock_events: entry.has_lock_events,
             events: (entry.event_retention_ms > 0).then_some(&events.expected),
             is_writable: &|subject| {
                 self.owners.get(subject) == Some(&at.shard) && access(memory, subject) == Access::Write

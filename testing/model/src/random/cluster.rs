@@ -205,6 +205,7 @@ impl Cluster {
                 event_retention_ms,
                 commands,
                 is_version_4: self.is_version_4(),
+                has_lock_events: self.is_version_4(),
             };
             let region = self.conformance.shard(shard).unwrap().region;
             let result = self.conformance.commit(self.position(shard), region, &entry).map_err(|it| it.to_string())?;

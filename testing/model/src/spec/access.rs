@@ -8,7 +8,7 @@ use kindred_core::state_machine::outcome::{Outcome, Reply};
 
 use super::permissions::Caller;
 use super::sign_out::with_reason;
-use super::{Account, Model, Status, Step, require};
+use super::{Model, Status, Step, require};
 
 pub(super) const OLD_LOGIN: Rejection = Rejection::InvalidRequest("login");
 
@@ -29,29 +29,34 @@ pub(super) fn unclaimed_entry(id: &AccountId) -> DirectoryEntry {
     }
 }
 
-impl Account {
+impl Model {
     /// The primary stays, and so does the waiting period for replacing it.
-    pub(super) fn revoke_access(&mut self, step: &Step<'_>, end_companions: bool, set_version: u64) -> Reply {
-        if self.status != Status::Live {
+    pub(super) fn revoke_access(
+        &mut self,
+        step: &Step<'_>,
+        id: &AccountId,
+        end_companions: bool,
+        set_version: u64,
+    ) -> Reply {
+        let account = self.account(id);
+        if account.status != Status::Live {
             require(matches!(step.invocation.principal, Principal::Operator(_)), Rejection::AccountNotFound)?;
-            self.logins_revoked_wall_ms = step.wall_ms;
+            account.logins_revoked_wall_ms = step.wall_ms;
             return Ok(Outcome::Done);
         }
-        require(matches!(self.caller(&step.invocation.principal)?, Caller::Operator), Rejection::CallerNotAllowed)?;
+        require(matches!(account.caller(&step.invocation.principal)?, Caller::Operator), Rejection::CallerNotAllowed)?;
         let mut tombstones = Vec::new();
         if end_companions {
-            self.require_version(set_version)?;
-            let ends = with_reason(&self.ids(|session| session.role == Role::Companion), EndReason::AdminRevoked);
-            tombstones = self.change_set(step, &step.cause(), None, &ends);
-            self.auth_epoch += 1;
+            account.require_version(set_version)?;
+            let ends = with_reason(&account.ids(|session| session.role == Role::Companion), EndReason::AdminRevoked);
+            tombstones = account.change_set(step, &step.cause(), None, &ends);
+            account.auth_epoch += 1;
         }
-        self.logins_revoked_wall_ms = step.wall_ms;
-        self.cancel_recovery(step);
-        Ok(Outcome::EndedOthers { tombstones, set_version: self.set_version, auth_epoch: self.auth_epoch })
+        account.logins_revoked_wall_ms = step.wall_ms;
+        account.cancel_recovery(step);
+        Ok(Outcome::EndedOthers { tombstones, set_version: account.set_version, auth_epoch: account.auth_epoch })
     }
-}
 
-impl Model {
     /// After a claim, only the home region can keep a registration out.
     pub(super) fn revoke_unclaimed(&mut self, step: &Step<'_>, id: &AccountId) -> Reply {
         let entry = self.directory.entry(id.clone()).or_insert_with(|| unclaimed_entry(id));

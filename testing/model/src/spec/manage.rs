@@ -30,7 +30,7 @@ impl Account {
             self.locked_at_ms = locked.then_some(step.now());
             self.auth_epoch += 1;
             self.audit(step, step.actor(), if locked { AuditKind::Locked } else { AuditKind::Unlocked }, None, 0);
-            if step.is_version_4 {
+            if step.has_lock_events {
                 let event = if locked { EventKind::AccountLocked } else { EventKind::AccountUnlocked };
                 self.announce(step, 0, event(step.actor()));
             }

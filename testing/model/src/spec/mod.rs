@@ -103,6 +103,7 @@ pub struct Step<'a> {
     /// Whether the entry was written at cluster version 2 or later.
     pub is_compact: bool,
     pub is_version_4: bool,
+    pub has_lock_events: bool,
     /// Receives the command's events. `None` if its entry records none, as before cluster version 3.
     pub events: Option<&'a RefCell<Vec<AccountEvent>>>,
     /// Whether this shard has the subject, and no migration has made it read-only.
@@ -152,7 +153,7 @@ impl Model {
             C::Register { account, claim, device_key, device, login, .. } =>
                 self.account(account).register(step, *claim, *device_key, device, *login),
             C::RevokeAccess { account, end_companions, set_version } =>
-                self.account(account).revoke_access(step, *end_companions, *set_version),
+                self.revoke_access(step, account, *end_companions, *set_version),
             C::RevokeUnclaimed { account } => self.revoke_unclaimed(step, account),
             C::Install { bundle, claim, .. } => self.account(&bundle.account.id).import(step, bundle, *claim),
 

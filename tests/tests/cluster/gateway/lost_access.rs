@@ -96,6 +96,7 @@ async fn a_restore_undoes_no_sign_out_and_a_lost_session_can_be_signed_out() {
         let flags = "--open-registration --state-file sign-outs";
         let mut gateway = site.gateway(flags).await;
         gateway.wait_logged("has the recent sign-outs").await;
+        let _lifeline = gateway.process.0.stdin.take();
         gateway.signal(Signal::TERM);
         assert!(gateway.process.0.wait().unwrap().success());
 

@@ -68,7 +68,7 @@ impl StrictRules {
         match &event {
             None => self.on_failure(feed.last_error()?, state),
             Some(FeedEvent::Snapshot { .. }) => self.last_snapshot_ms = Some(now_ms),
-            Some(FeedEvent::Alive { age_ms, .. }) if *age_ms <= REFUSED_TRUST_MS.unsigned_abs() => {
+            Some(FeedEvent::Alive { .. }) => {
                 self.failures = 0;
                 self.refusal = None;
                 state.limit_trust(i64::MAX);

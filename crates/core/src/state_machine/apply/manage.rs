@@ -46,9 +46,11 @@ impl Tx<'_> {
             let kind = if locked { AuditKind::Locked } else { AuditKind::Unlocked };
             account.push_audit_event(self.audit_event(&before, invocation, kind, 0, None));
             let account = self.commit_records(&before, account, None);
-            if self.is_version_4 {
+            if self.has_lock_events {
                 let event = if locked { EventKind::AccountLocked } else { EventKind::AccountUnlocked };
                 self.record_event(id, 0, event(actor_of(&invocation.principal)));
+            }
+            if self.is_version_4 {
                 self.token_floors.extend(locked.then(|| TokenFloor::new(id.clone(), auth_epoch, true)));
             }
             // Suspended devices cannot see the notice, so no waiting period may run during a lock (I27).

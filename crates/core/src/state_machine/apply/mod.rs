@@ -80,6 +80,7 @@ pub fn apply(view: &dyn View, entry: &Entry, log_index: u64, region: RegionIndex
         is_compact: entry.is_compact,
         event_retention_ms: entry.event_retention_ms,
         is_version_4: entry.is_version_4,
+        has_lock_events: entry.has_lock_events,
     };
     let mut replies = Vec::with_capacity(entry.commands.len());
     for (position, invocation) in (0u64..).zip(&entry.commands) {
@@ -165,6 +166,7 @@ pub(crate) struct Tx<'a> {
     is_compact: bool,
     event_retention_ms: u64,
     is_version_4: bool,
+    has_lock_events: bool,
 }
 
 /// What a session or a tombstone records about the command that made it.

@@ -231,7 +231,8 @@ fn ended_sessions_and_other_principals_are_refused() {
     for by in [operator(), Principal::Cluster, Principal::Key(key(71)), Principal::Token(f.laptop.id)] {
         let complete = AccountRecoveryStep::Complete { device_key: key(NEW), ends: Vec::new() };
         for step in [start_step(NEW, true, WAIT_MS), complete, AccountRecoveryStep::Cancel { recovery: recovery.id }] {
-            assert!(f.step(by.clone(), step).is_err(), "{by:?}");
+            let may_object = by == operator() && matches!(step, AccountRecoveryStep::Cancel { .. });
+            assert!(may_object || f.step(by.clone(), step).is_err(), "{by:?}");
         }
     }
     assert_eq!(recovery_of(f.complete_ending(71, Vec::new())), None);

@@ -62,6 +62,7 @@ impl World {
             event_retention_ms: self.event_retention_ms,
             commands: vec![invocation],
             is_version_4: false,
+            has_lock_events: false,
         };
         let applied = apply(memory, &entry, *index, region(at)).unwrap();
         assert_eq!(applied, apply(memory, &entry, *index, region(at)).unwrap(), "I14");

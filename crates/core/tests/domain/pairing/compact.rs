@@ -147,6 +147,7 @@ fn measure(shard: &mut Shard, commands: Vec<Invocation>) -> (Vec<Key>, [Vec<Key>
         event_retention_ms,
         commands,
         is_version_4: false,
+        has_lock_events: false,
     };
     let written = apply(&view, &entry, shard.index + 1, REGION).unwrap().changes.into_iter().map(|(key, _)| key);
     let missed = [missed_by_authenticate, view.missed.take()];

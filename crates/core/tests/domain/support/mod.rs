@@ -92,6 +92,7 @@ impl Shard {
             event_retention_ms: self.event_retention_ms,
             commands,
             is_version_4: false,
+            has_lock_events: false,
         };
         let applied = apply(&self.memory, &entry, self.index, REGION).unwrap();
         let before = if self.skip_checks { Memory::default() } else { self.memory.clone() };

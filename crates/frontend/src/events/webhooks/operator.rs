@@ -1,4 +1,4 @@
-//! An operator's changes to an endpoint. Each raises the version of its progress, so its sender starts again from there.
+//! An operator's changes to an endpoint. Each raises the version of its progress, so its sender restarts from there.
 
 use kindred_core::account::event_log::{HeldEvent, WebhookProgress};
 use kindred_core::limits::HELD_EVENTS_PAGE_MAX;

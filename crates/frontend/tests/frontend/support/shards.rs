@@ -401,6 +401,7 @@ impl Groups {
             event_retention_ms: if records_events { self.event_retention_ms.load(Ordering::SeqCst) } else { 0 },
             commands,
             is_version_4,
+            has_lock_events: is_version_4,
         };
         let applied = apply(&group.memory, &entry, group.index, region).unwrap();
         group.memory.write(&applied.changes);

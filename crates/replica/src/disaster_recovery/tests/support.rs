@@ -110,6 +110,7 @@ pub(super) fn entry(index: u64, command: Invocation) -> Entry {
         event_retention_ms: 0,
         commands: vec![command],
         is_version_4: false,
+        has_lock_events: false,
     }
 }
 

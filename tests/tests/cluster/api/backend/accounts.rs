@@ -79,7 +79,7 @@ async fn each_call_changes_the_account_and_yields_its_event(app: &App) {
     assert_eq!(types[..9], expected.concat());
     assert!(events.iter().zip(1..).all(|(event, sequence)| event["data"]["sequence"] == sequence), "{events:?}");
     let expected = json!({
-        "account": account, "sequence": 5, "set_version": 5, "reason": "ADMIN_REVOKED",
+        "account": account, "generation": 0, "sequence": 5, "set_version": 5, "reason": "ADMIN_REVOKED",
         "actor": { "type": "backend", "name": "app", "reason": "password_changed" },
         "session": {
             "id": first.to_string(), "role": "companion", "name": "web", "platform": "web", "app_version": "1.0",

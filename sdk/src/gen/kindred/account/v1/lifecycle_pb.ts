@@ -2,7 +2,7 @@
 // @generated from file kindred/account/v1/lifecycle.proto (package kindred.account.v1, syntax proto3)
 /* eslint-disable */
 
-// Leaving a phone, and moving to a new one.
+// Leaving a phone, moving to a new one, and taking access away.
 
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file kindred/account/v1/lifecycle.proto.
  */
 export const file_kindred_account_v1_lifecycle: GenFile = /*@__PURE__*/
-  fileDesc("CiJraW5kcmVkL2FjY291bnQvdjEvbGlmZWN5Y2xlLnByb3RvEhJraW5kcmVkLmFjY291bnQudjEiqgEKFVNpZ25PdXRQcmltYXJ5UmVxdWVzdBIuCgVwcm9vZhgBIAEoCzIfLmtpbmRyZWQuc2Vzc2lvbi52MS5EZXZpY2VQcm9vZhIWCg5lbmRfY29tcGFuaW9ucxgCIAEoCBITCgtob21lX3JlZ2lvbhgDIAEoCRIPCgdhY2NvdW50GAQgASgMEhIKCnJlcXVlc3RfaWQYBSABKAwSDwoHc2Vzc2lvbhgGIAEoDCKmAQoTU2lnbk91dFByaW1hcnlSZXBseRIxCgp0b21ic3RvbmVzGAEgAygLMh0ua2luZHJlZC5zZXNzaW9uLnYxLlRvbWJzdG9uZRITCgtzZXRfdmVyc2lvbhgCIAEoBBISCgphdXRoX2Vwb2NoGAMgASgEEjMKCHBvc2l0aW9uGAQgASgLMiEua2luZHJlZC5zZXNzaW9uLnYxLlNoYXJkUG9zaXRpb24ilAEKFkFwcHJvdmVSZWNvdmVyeVJlcXVlc3QSLgoFcHJvb2YYASABKAsyHy5raW5kcmVkLnNlc3Npb24udjEuRGV2aWNlUHJvb2YSEAoIcmVjb3ZlcnkYAiABKAwSEwoLaG9tZV9yZWdpb24YAyABKAkSDwoHYWNjb3VudBgEIAEoDBISCgpyZXF1ZXN0X2lkGAUgASgMIigKFEFwcHJvdmVSZWNvdmVyeVJlcGx5EhAKCGFwcHJvdmVkGAEgASgIMtoBCglMaWZlY3ljbGUSZAoOU2lnbk91dFByaW1hcnkSKS5raW5kcmVkLmFjY291bnQudjEuU2lnbk91dFByaW1hcnlSZXF1ZXN0Gicua2luZHJlZC5hY2NvdW50LnYxLlNpZ25PdXRQcmltYXJ5UmVwbHkSZwoPQXBwcm92ZVJlY292ZXJ5Eioua2luZHJlZC5hY2NvdW50LnYxLkFwcHJvdmVSZWNvdmVyeVJlcXVlc3QaKC5raW5kcmVkLmFjY291bnQudjEuQXBwcm92ZVJlY292ZXJ5UmVwbHlCZgoVaW8ua2luZHJlZC5hY2NvdW50LnYxQg5MaWZlY3ljbGVQcm90b1ABWjtleGFtcGxlLmludmFsaWQva2luZHJlZC9nZW4vZ28va2luZHJlZC9hY2NvdW50L3YxO2FjY291bnR2MWIGcHJvdG8z", [file_kindred_session_v1_model]);
+  fileDesc("CiJraW5kcmVkL2FjY291bnQvdjEvbGlmZWN5Y2xlLnByb3RvEhJraW5kcmVkLmFjY291bnQudjEiqgEKFVNpZ25PdXRQcmltYXJ5UmVxdWVzdBIuCgVwcm9vZhgBIAEoCzIfLmtpbmRyZWQuc2Vzc2lvbi52MS5EZXZpY2VQcm9vZhIWCg5lbmRfY29tcGFuaW9ucxgCIAEoCBITCgtob21lX3JlZ2lvbhgDIAEoCRIPCgdhY2NvdW50GAQgASgMEhIKCnJlcXVlc3RfaWQYBSABKAwSDwoHc2Vzc2lvbhgGIAEoDCKmAQoTU2lnbk91dFByaW1hcnlSZXBseRIxCgp0b21ic3RvbmVzGAEgAygLMh0ua2luZHJlZC5zZXNzaW9uLnYxLlRvbWJzdG9uZRITCgtzZXRfdmVyc2lvbhgCIAEoBBISCgphdXRoX2Vwb2NoGAMgASgEEjMKCHBvc2l0aW9uGAQgASgLMiEua2luZHJlZC5zZXNzaW9uLnYxLlNoYXJkUG9zaXRpb24ilAEKFkFwcHJvdmVSZWNvdmVyeVJlcXVlc3QSLgoFcHJvb2YYASABKAsyHy5raW5kcmVkLnNlc3Npb24udjEuRGV2aWNlUHJvb2YSEAoIcmVjb3ZlcnkYAiABKAwSEwoLaG9tZV9yZWdpb24YAyABKAkSDwoHYWNjb3VudBgEIAEoDBISCgpyZXF1ZXN0X2lkGAUgASgMIigKFEFwcHJvdmVSZWNvdmVyeVJlcGx5EhAKCGFwcHJvdmVkGAEgASgIIk4KFVJlamVjdFJlY292ZXJ5UmVxdWVzdBIPCgdhY2NvdW50GAEgASgMEhIKCnJlcXVlc3RfaWQYAiABKAwSEAoIcmVjb3ZlcnkYAyABKAwiKAoTUmVqZWN0UmVjb3ZlcnlSZXBseRIRCgljYW5jZWxsZWQYASABKAgiUgoTUmV2b2tlQWNjZXNzUmVxdWVzdBIPCgdhY2NvdW50GAEgASgMEhIKCnJlcXVlc3RfaWQYAiABKAwSFgoOZW5kX2NvbXBhbmlvbnMYAyABKAgipAEKEVJldm9rZUFjY2Vzc1JlcGx5EjEKCnRvbWJzdG9uZXMYASADKAsyHS5raW5kcmVkLnNlc3Npb24udjEuVG9tYnN0b25lEhMKC3NldF92ZXJzaW9uGAIgASgEEhIKCmF1dGhfZXBvY2gYAyABKAQSMwoIcG9zaXRpb24YBCABKAsyIS5raW5kcmVkLnNlc3Npb24udjEuU2hhcmRQb3NpdGlvbjKgAwoJTGlmZWN5Y2xlEmQKDlNpZ25PdXRQcmltYXJ5Eikua2luZHJlZC5hY2NvdW50LnYxLlNpZ25PdXRQcmltYXJ5UmVxdWVzdBonLmtpbmRyZWQuYWNjb3VudC52MS5TaWduT3V0UHJpbWFyeVJlcGx5EmcKD0FwcHJvdmVSZWNvdmVyeRIqLmtpbmRyZWQuYWNjb3VudC52MS5BcHByb3ZlUmVjb3ZlcnlSZXF1ZXN0Gigua2luZHJlZC5hY2NvdW50LnYxLkFwcHJvdmVSZWNvdmVyeVJlcGx5EmQKDlJlamVjdFJlY292ZXJ5Eikua2luZHJlZC5hY2NvdW50LnYxLlJlamVjdFJlY292ZXJ5UmVxdWVzdBonLmtpbmRyZWQuYWNjb3VudC52MS5SZWplY3RSZWNvdmVyeVJlcGx5El4KDFJldm9rZUFjY2VzcxInLmtpbmRyZWQuYWNjb3VudC52MS5SZXZva2VBY2Nlc3NSZXF1ZXN0GiUua2luZHJlZC5hY2NvdW50LnYxLlJldm9rZUFjY2Vzc1JlcGx5QmYKFWlvLmtpbmRyZWQuYWNjb3VudC52MUIOTGlmZWN5Y2xlUHJvdG9QAVo7ZXhhbXBsZS5pbnZhbGlkL2tpbmRyZWQvZ2VuL2dvL2tpbmRyZWQvYWNjb3VudC92MTthY2NvdW50djFiBnByb3RvMw", [file_kindred_session_v1_model]);
 
 /**
  * Request for SignOutPrimary.
@@ -186,6 +186,139 @@ export const ApproveRecoveryReplySchema: GenMessage<ApproveRecoveryReply> = /*@_
   messageDesc(file_kindred_account_v1_lifecycle, 3);
 
 /**
+ * Request for RejectRecovery.
+ *
+ * @generated from message kindred.account.v1.RejectRecoveryRequest
+ */
+export type RejectRecoveryRequest = Message<"kindred.account.v1.RejectRecoveryRequest"> & {
+  /**
+   * Account id, 1 to 64 bytes.
+   *
+   * @generated from field: bytes account = 1;
+   */
+  account: Uint8Array;
+
+  /**
+   * Idempotency key, 16 unpredictable bytes.
+   *
+   * @generated from field: bytes request_id = 2;
+   */
+  requestId: Uint8Array;
+
+  /**
+   * `PendingRecovery.id` of the recovery to end.
+   *
+   * @generated from field: bytes recovery = 3;
+   */
+  recovery: Uint8Array;
+};
+
+/**
+ * Describes the message kindred.account.v1.RejectRecoveryRequest.
+ * Use `create(RejectRecoveryRequestSchema)` to create a new message.
+ */
+export const RejectRecoveryRequestSchema: GenMessage<RejectRecoveryRequest> = /*@__PURE__*/
+  messageDesc(file_kindred_account_v1_lifecycle, 4);
+
+/**
+ * That recovery is not pending any more.
+ *
+ * @generated from message kindred.account.v1.RejectRecoveryReply
+ */
+export type RejectRecoveryReply = Message<"kindred.account.v1.RejectRecoveryReply"> & {
+  /**
+   * True if this or an earlier objection ended it. False if it had already completed, expired or been replaced.
+   *
+   * @generated from field: bool cancelled = 1;
+   */
+  cancelled: boolean;
+};
+
+/**
+ * Describes the message kindred.account.v1.RejectRecoveryReply.
+ * Use `create(RejectRecoveryReplySchema)` to create a new message.
+ */
+export const RejectRecoveryReplySchema: GenMessage<RejectRecoveryReply> = /*@__PURE__*/
+  messageDesc(file_kindred_account_v1_lifecycle, 5);
+
+/**
+ * Request for RevokeAccess.
+ *
+ * @generated from message kindred.account.v1.RevokeAccessRequest
+ */
+export type RevokeAccessRequest = Message<"kindred.account.v1.RevokeAccessRequest"> & {
+  /**
+   * Account id, 1 to 64 bytes.
+   *
+   * @generated from field: bytes account = 1;
+   */
+  account: Uint8Array;
+
+  /**
+   * Idempotency key, 16 unpredictable bytes.
+   *
+   * @generated from field: bytes request_id = 2;
+   */
+  requestId: Uint8Array;
+
+  /**
+   * True also ends all companions, and increments auth_epoch.
+   *
+   * @generated from field: bool end_companions = 3;
+   */
+  endCompanions: boolean;
+};
+
+/**
+ * Describes the message kindred.account.v1.RevokeAccessRequest.
+ * Use `create(RevokeAccessRequestSchema)` to create a new message.
+ */
+export const RevokeAccessRequestSchema: GenMessage<RevokeAccessRequest> = /*@__PURE__*/
+  messageDesc(file_kindred_account_v1_lifecycle, 6);
+
+/**
+ * The id's earlier logins are void.
+ *
+ * @generated from message kindred.account.v1.RevokeAccessReply
+ */
+export type RevokeAccessReply = Message<"kindred.account.v1.RevokeAccessReply"> & {
+  /**
+   * One per session that ended, ordered by seq.
+   *
+   * @generated from field: repeated kindred.session.v1.Tombstone tombstones = 1;
+   */
+  tombstones: Tombstone[];
+
+  /**
+   * Version of the session set after the change; 0 if the id has no account.
+   *
+   * @generated from field: uint64 set_version = 2;
+   */
+  setVersion: bigint;
+
+  /**
+   * The auth_epoch after the change; 0 if the id has no account.
+   *
+   * @generated from field: uint64 auth_epoch = 3;
+   */
+  authEpoch: bigint;
+
+  /**
+   * Position of these revocations in the feed, for kindred.edge.v1.Revocations/Await.
+   *
+   * @generated from field: kindred.session.v1.ShardPosition position = 4;
+   */
+  position?: ShardPosition | undefined;
+};
+
+/**
+ * Describes the message kindred.account.v1.RevokeAccessReply.
+ * Use `create(RevokeAccessReplySchema)` to create a new message.
+ */
+export const RevokeAccessReplySchema: GenMessage<RevokeAccessReply> = /*@__PURE__*/
+  messageDesc(file_kindred_account_v1_lifecycle, 7);
+
+/**
  * Any node answers any call, from cluster version 3. The caller is the primary, or an operator, who sends no proof.
  *
  * @generated from service kindred.account.v1.Lifecycle
@@ -211,6 +344,28 @@ export const Lifecycle: GenService<{
     methodKind: "unary";
     input: typeof ApproveRecoveryRequestSchema;
     output: typeof ApproveRecoveryReplySchema;
+  },
+  /**
+   * Objects to the pending recovery on the owner's behalf. Operators only, from cluster version 4.
+   *
+   * @generated from rpc kindred.account.v1.Lifecycle.RejectRecovery
+   */
+  rejectRecovery: {
+    methodKind: "unary";
+    input: typeof RejectRecoveryRequestSchema;
+    output: typeof RejectRecoveryReplySchema;
+  },
+  /**
+   * Keeps all earlier logins from registering or recovering an id, and cancels its pending recovery. It leaves the
+   * primary and the waiting period alone, needs no account, and works during an incident. Operators only, from cluster
+   * version 4.
+   *
+   * @generated from rpc kindred.account.v1.Lifecycle.RevokeAccess
+   */
+  revokeAccess: {
+    methodKind: "unary";
+    input: typeof RevokeAccessRequestSchema;
+    output: typeof RevokeAccessReplySchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_kindred_account_v1_lifecycle, 0);

@@ -57,7 +57,9 @@ private suspend fun <T : Any> Deferred<T>.within(operation: Operation): T =
 private class SocketCheck(private val request: Request, private val app: WebSocketListener) : WebSocketListener() {
     val nonce = CompletableDeferred<String>()
     val ready = CompletableDeferred<Unit>()
-    private val isReady get() = ready.isCompleted && !ready.isCancelled
+
+    @Volatile
+    private var isReady = false
     private lateinit var upgrade: Response
 
     override fun onOpen(webSocket: WebSocket, response: Response) {
@@ -68,13 +70,14 @@ private class SocketCheck(private val request: Request, private val app: WebSock
         if (isReady) return app.onMessage(webSocket, text)
         // Both values are base64url, so the library needs no JSON parser.
         fun field(name: String) = Regex(""""$name"\s*:\s*"([\w-]+)"""").find(text)?.groupValues?.get(1)
-        val isExpected = when (field("kindred")) {
-            "challenge" -> field("nonce")?.let(nonce::complete) == true
-            "ready" -> nonce.isCompleted && ready.complete(Unit)
-            else -> false
+        if (field("kindred") == "challenge" && field("nonce")?.let(nonce::complete) == true) return
+        isReady = field("kindred") == "ready" && nonce.isCompleted && !ready.isCompleted
+        if (!isReady) return failAsUnchecked()
+        try {
+            app.onOpen(webSocket, upgrade)
+        } finally {
+            ready.complete(Unit)
         }
-        if (!isExpected) failAsUnchecked()
-        if (isReady) app.onOpen(webSocket, upgrade)
     }
 
     override fun onMessage(webSocket: WebSocket, bytes: ByteString) {
@@ -99,7 +102,7 @@ private class SocketCheck(private val request: Request, private val app: WebSock
     override fun onFailure(webSocket: WebSocket, t: Throwable, response: Response?) {
         if (isReady) return app.onFailure(webSocket, t, response)
         val advice = "the WebSocket at ${request.url().bare} failed (${t.message}); check the URL and the server"
-        fail(KindredException.Unavailable(Reason.UNREACHABLE, advice, cause = t))
+        fail(t as? KindredException ?: KindredException.Unavailable(Reason.UNREACHABLE, advice, cause = t))
     }
 
     private fun failAsUnchecked() = fail(invalid("url", "a server that begins with Kindred's WebSocket check"))
