@@ -236,3 +236,14 @@ def test_a_bad_setting_gives_advice_and_no_secret(create, advice, monkeypatch):
     with pytest.raises(ConfigurationError, match=advice) as raised:
         create()
     assert KEY not in str(raised.value)
+
+
+def test_a_readiness_probe_starts_an_app_that_has_no_lifespan(cluster):
+    async def probe():
+        kindred = Kindred(cluster.backend())
+        for _ in range(600):
+            await asyncio.sleep(0 if kindred.is_ready else 0.1)
+        assert kindred.is_ready
+        await kindred.close()
+
+    run(probe())

@@ -3,7 +3,7 @@ import fc from 'fast-check';
 import { expect, onTestFinished, test, vi } from 'vitest';
 import { Pairing } from '../src/gen/kindred/pairing/v1/pairing_pb.js';
 import { Stage, Status } from '../src/gen/kindred/status/v1/status_pb.js';
-import { parseQr } from '../src/index.js';
+import { memoryStorage, parseQr } from '../src/index.js';
 import { clockAheadMs } from '../src/status/summary.js';
 import { link, newAccount, newPhone, offer, open, pair, refusal } from './support/devices.js';
 import { listen, Proxy, startServer } from './support/servers.js';
@@ -148,4 +148,13 @@ test("a device that was signed out reports its account's region, whose incident 
   await laptop.diagnose();
   const [report] = proxy.requests(Status.method.diagnose);
   expect(report).toMatchObject({ error: 'SIGNED_OUT', homeRegion: expect.stringMatching(/./) });
+});
+
+test('a linked device whose storage fails for a moment is told to keep its session', async () => {
+  const storage = memoryStorage();
+  const { laptop } = await pair({ storage });
+  const read = vi.spyOn(storage, 'get').mockRejectedValue(new Error('the connection was lost'));
+  const error = await refusal(laptop.link());
+  read.mockRestore();
+  expect([error.reason, (await error.diagnosis)?.advice[0]]).toEqual(['STORAGE_FAILED', 'KEEP_SESSION']);
 });

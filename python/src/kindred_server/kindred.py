@@ -60,6 +60,8 @@ class Kindred:
     @property
     def is_ready(self) -> bool:
         """Whether the sessions of at least one region are accepted. It stays true for 24 hours of an outage."""
+        # A mounted app gets no lifespan, and no request until it is ready.
+        self._follower.begin_if_new()
         return self._state.is_ready
 
     @property

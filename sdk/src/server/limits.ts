@@ -24,6 +24,9 @@ export const QUOTED_URL_CHARS_MAX = 200;
 export const QUOTED_METHOD_CHARS_MAX = 16;
 /** Anyone can cause the refusal of a WebSocket, so at most one is reported in this time. */
 export const SOCKET_REPORT_INTERVAL_MS = 60_000;
+/** How much of what a client sends is kept until the app listens. */
+export const SOCKET_EARLY_MESSAGES_MAX = 64;
+export const SOCKET_EARLY_BYTES_MAX = 64 * 1024;
 /** The deadline of the app's `isFirstUse`. */
 export const FIRST_USE_TIMEOUT_MS = 2_000;
 

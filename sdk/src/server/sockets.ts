@@ -6,6 +6,7 @@ import type { Checker } from './checks/checker.js';
 import { isRefusal, noToken, type Outcome, type Refusal, type Session } from './checks/verdict.js';
 import { type JsonObject, parseObject } from './json.js';
 import { SOCKET_PROOF_BYTES_MAX, SOCKET_PROOF_TIMEOUT_MS, SOCKET_REPORT_INTERVAL_MS } from './limits.js';
+import { gateMessages } from './message-gate.js';
 import type { Watches } from './watches.js';
 
 const OPEN = 1;
@@ -54,7 +55,11 @@ export class Sockets {
     if (isRefusal(outcome)) return void refuse(socket, outcome);
     const { session } = outcome;
     if (socket.readyState !== OPEN) return undefined;
-    const stop = this.#watches.add(session, (refusal) => refuse(socket, refusal));
+    const shut = gateMessages(socket);
+    const stop = this.#watches.add(session, (refusal) => {
+      shut();
+      refuse(socket, refusal);
+    });
     socket.on('close', stop);
     // A revocation that was applied since the verdict has just closed it.
     if (socket.readyState !== OPEN) return undefined;

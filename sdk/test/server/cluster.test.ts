@@ -342,7 +342,9 @@ test('a lock is enforced on request, and a revocation ends companions and the re
   const change = { account, reason: 'password_changed' };
   const [refused, accepted] = await Promise.all([routes[0], lenient.routes[0]].map((it) => presign(phone, it)));
   const { closed } = await connect(phone, url);
+  const copy = kindred.watchSession(await (await phone.fetch(routes[0])).json());
   await kindred.lock(change);
+  await expect.poll(() => copy.signal.aborted).toBe(true);
   expect([await closed, (await refused()).status, (await accepted()).status]).toEqual([
     '4400 STALE TOKEN_EPOCH',
     401,

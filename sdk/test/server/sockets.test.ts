@@ -93,3 +93,24 @@ test('a socket outlives its token, but not the fail-static period', async () => 
   clock.ms += DAY_MS;
   expect(await closed).toBe('1013 UNDETERMINED');
 });
+
+test.each([false, true])(
+  'an app that listens late gets early messages, unless the session has ended: %s',
+  async (ends) => {
+    const { state, watches, socket, client } = await admitted();
+    // A paused client does not answer the close frame.
+    const send = async (text: string) => {
+      client.pause();
+      client.send(text);
+      client.ping();
+      await once(socket, 'ping');
+    };
+    await send('early');
+    if (ends) await state.apply({ type: 'revoked', sessions: [{ id: id!, reason: 'SELF_LOGOUT', keep_ms: DAY_MS }] });
+    watches.review();
+    const received: string[] = [];
+    socket.on('message', (text) => received.push(String(text)));
+    await send('late');
+    expect(received).toEqual(ends ? [] : ['early', 'late']);
+  },
+);

@@ -41,11 +41,23 @@ class Follower:
         """Starts the task unless it runs. Waits until it is in sync, every URL has failed or the time is up."""
         # A task whose event loop has stopped is not done, but it receives no more revocations.
         if self._task is None or self._task.done() or not self._task.get_loop().is_running():
-            self._may_check = asyncio.Event()
-            self._pauses.start()
-            self._launch(STARTUP_S_MAX)
+            self._begin()
         while self._pauses.detect() or not self._may_check.is_set():
             await self._may_check.wait()
+
+    def begin_if_new(self) -> None:
+        """Starts the task if it has never run, and this thread has an event loop."""
+        try:
+            asyncio.get_running_loop()
+        except RuntimeError:
+            return
+        if self._task is None:
+            self._begin()
+
+    def _begin(self) -> None:
+        self._may_check = asyncio.Event()
+        self._pauses.start()
+        self._launch(STARTUP_S_MAX)
 
     async def stop(self) -> None:
         self._pauses.stop()

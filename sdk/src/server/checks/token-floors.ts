@@ -28,7 +28,9 @@ export class TokenFloors {
 
   refusalOf(session: Session): Refusal | undefined {
     const floor = this.#floors.get(session.account);
-    return floor && (this.#epochs.get(session) ?? Infinity) < floor.epoch ? badToken('TOKEN_EPOCH') : undefined;
+    // The app's copy of a session has passed the present floor, and no later one.
+    if (!this.#epochs.has(session)) this.#epochs.set(session, floor?.epoch ?? 0);
+    return floor && this.#epochs.get(session)! < floor.epoch ? badToken('TOKEN_EPOCH') : undefined;
   }
 
   sweep(nowMs: number): void {
