@@ -49,10 +49,10 @@ export async function diagnose(
   signal: AbortSignal,
 ): Promise<Diagnosis> {
   const symptom = failure ?? currentSymptom(ctx);
-  const attempt = { ...symptom?.attempt };
+  const attempt = { ...symptom?.attempt, ...overrides };
   // Apps call `link` at every start, so its failure does not show that the device has no session to keep.
   if (symptom?.reason === 'STORAGE_FAILED' && ctx.store.record.value.phase.kind === 'linked') attempt.stage = 'session';
-  const report = toReport(ctx, symptom, { ...attempt, ...overrides });
+  const report = toReport(ctx, symptom, attempt);
   let summary: ServiceStatus | undefined;
   try {
     summary = await getSummary(ctx, signal).catch((error: unknown) => {

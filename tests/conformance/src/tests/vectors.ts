@@ -76,7 +76,7 @@ void test("the values agree with those that the cluster's tests check", () => {
 void test("the SDK's server accepts the DPoP proofs", async () => {
   for (const { algorithm, proof, claims, ...request } of primary.dpop) {
     const expected = { holder: primary.keys[algorithm].thumbprint, jti: claims.jti, nonce: request.nonce };
-    assert.deepEqual(await verifyProof(proof, { ...request, origins: [] }), expected);
+    assert.deepEqual(await verifyProof(proof, { ...request, publicUrls: [] }), expected);
   }
 });
 
