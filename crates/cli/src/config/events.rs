@@ -19,7 +19,6 @@ pub struct Events {
     /// How long events are kept for streams and webhooks; 1s to 30d, or `off` to record none.
     pub retention: String,
     /// Also record `account.locked` and `account.unlocked`. Set it on every node. It needs cluster version 4.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub locks: bool,
 }
 
@@ -56,7 +55,7 @@ pub struct Webhook {
     #[serde(default)]
     pub ca: Option<PathBuf>,
     /// The types of events to send, such as `["session.ended", "recovery.*"]`; all if empty. Gaps are always sent.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default)]
     pub types: Vec<String>,
 }
 

@@ -66,10 +66,7 @@ fn row(key: &str, default: Option<&Value>, comment: &str) -> [String; 3] {
 fn page_is_current() {
     let files = std::fs::read_dir(root().join("crates/cli/src/config")).unwrap();
     let source: String = files.map(|file| read(file.unwrap().path())).collect();
-    let mut defaults = json!(serde_json::from_value::<Config>(required()).unwrap());
-    // These defaults are not written, because release 0.3.0 rejects their keys.
-    defaults["events"]["locks"] = json!(false);
-    defaults["webhooks"]["NAME"]["types"] = json!([]);
+    let defaults = json!(serde_json::from_value::<Config>(required()).unwrap());
     let keys = rows(&source, struct_body(&source, "Config").unwrap(), "", &defaults, &required());
 
     let timings = [
