@@ -179,7 +179,10 @@ pub(super) fn two_wiped(seed: u64) -> Result<(), SimError> {
         }
         Ok(())
     };
-    run_script(setup(seed), devices, faults).map(drop)
+    // If the survivor leads the ticket's shard, each of a client's 30 attempts lasts until the call's deadline of 10 s.
+    let mut setup = setup(seed);
+    setup.time_limit += Duration::from_secs(300);
+    run_script(setup, devices, faults).map(drop)
 }
 
 /// Two of three nodes are destroyed. The cluster is recovered from the survivor, the others rejoin with empty disks,

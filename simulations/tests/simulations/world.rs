@@ -21,12 +21,16 @@ use kindred_wire::token::Audience;
 
 /// A world with one account that links a companion per second, up to four, and keeps validating its sessions.
 fn world(network: Network) -> World {
+    world_via(network, &[0, 1, 2])
+}
+
+fn world_via(network: Network, nodes: &[usize]) -> World {
     let mut setup = Setup::new(7, network);
     setup.raft_settings.snapshot_every_entries = 16;
     let mut world = World::new(setup).unwrap();
     world.start_all().unwrap();
     world.record_applied();
-    let connector = world.connector("devices", &[0, 1, 2]);
+    let connector = world.connector("devices", nodes);
     let env = world.env(1);
     world.client("devices", async move { load(&connector.connect()?, env).await });
     world
@@ -183,7 +187,8 @@ fn process_dies_at_armed_failpoint() {
     let points = ["link.proposed", "link.appended", "link.synced", "link.applied", "ticket.approved"];
     let cases = points.map(|point| (Network::Messages, point));
     for (network, point) in cases.into_iter().chain([(Network::Tonic, "link.synced")]) {
-        let mut world = world(network);
+        // A ticket in the account's own region is linked without a Link command.
+        let mut world = world_via(network, &[0, 2]);
         world.run_for(Duration::from_millis(1_500)).unwrap();
         for node in 0..3 {
             let injection = Injection::CrashAtPoint { node, point: point.into(), skip: 0, down_ms: 1_000 };
