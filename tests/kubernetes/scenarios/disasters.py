@@ -73,31 +73,51 @@ def backup_and_restore(context: Context) -> None:
 
 
 def per_shard_restore(context: Context) -> None:
-    """The CronJob saves per shard, and two of three pods restore the backup beside the running gateways"""
+    """The CronJob saves per shard, and two of three pods restore the backup"""
     # A cluster of its own, which has had no restore, and whose values no later scenario inherits.
     context.is_usable = False
     kindred = context.chart()
     context.is_usable = False
     kindred.sh("upgrade --set 'backup.perShard=true,restore.nodes={kindred-0,kindred-1}'")
-    kindred.sh("upgrade --set gateway.enabled=true,gateway.openRegistration=true")
-    output = back_up_and_restore(context, kindred, keeps_namespace=True)
-    logs = kindred.sh("kube logs --selector app.kubernetes.io/name=kindred-gateway --tail -1")
-    require("replaying revocations" in logs, f"no gateway replayed a sign-out:\n{logs}")
+    output = back_up_and_restore(context, kindred)
     require("kindred-0 is now part of the cluster" in output, f"the restore was not divided:\n{output}")
 
 
-def back_up_and_restore(context: Context, kindred: Deployment, *, keeps_namespace: bool = False) -> str:
+def restore_with_gateways(context: Context) -> None:
+    """The public gateways keep running through a restore, and repeat a sign-out that the backup lacks"""
+    context.is_usable = False
+    kindred = context.chart()
+    context.is_usable = False
+    kindred.sh("upgrade --set gateway.enabled=true,gateway.openRegistration=true")
+    client = f"--address {kindred.address} --tls {kindred.tls} --keys $WORK"
+    for account in ("kept", "stolen"):
+        kindred.sh(f"kindred phone {client}/{account}.json register {account}")
+    # No load runs, because it has a gateway of its own, which would also repeat the sign-out.
+    with seaweedfs(context.directory / "seaweedfs.log") as storage:
+        back_up(kindred, storage)
+        kindred.sh("ctl account stolen sign-out-primary")
+        kindred.follow("prepare-restore")
+        kindred.follow("restore", **storage)
+        kindred.await_healthy()
+    wait_for("the sign-out", lambda: "SIGNED_OUT" in kindred.attempt(f"kindred token {client}/stolen.json").stderr)
+    kindred.sh(f"kindred token {client}/kept.json")
+    logs = kindred.sh("kube logs --selector app.kubernetes.io/name=kindred-gateway --tail -1")
+    require("replaying revocations" in logs, f"no gateway replayed a sign-out:\n{logs}")
+
+
+def back_up(kindred: Deployment, storage: dict[str, str]) -> None:
+    # Only the guide's own run of the CronJob may save: a later backup would have the writes that must be lost.
+    kindred.sh("upgrade --set 'backup.schedule=0 0 29 2 *'")
+    kindred.follow("backup", **storage)
+
+
+def back_up_and_restore(context: Context, kindred: Deployment) -> str:
     """Follows the guide under load. Returns the output of its restore."""
     with seaweedfs(context.directory / "seaweedfs.log") as storage, context.load(kindred, Allow.OUTAGE) as load:
         load.send("checkpoint")
-        # Only the guide's own run of the CronJob may save: a later backup would have the writes that must be lost.
-        kindred.sh("upgrade --set 'backup.schedule=0 0 29 2 *'")
-        kindred.follow("backup", **storage)
+        back_up(kindred, storage)
         load.send("pause")
-        if keeps_namespace:
-            kindred.follow("prepare-restore")
-        else:
-            kindred.sh('kubectl delete namespace "$NAMESPACE" --timeout 3m')
+        kindred.sh('kubectl delete namespace "$NAMESPACE" --timeout 3m')
         load.send("resume")
         output = kindred.follow("restore", **storage)
         kindred.await_healthy()
