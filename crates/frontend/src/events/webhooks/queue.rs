@@ -41,7 +41,8 @@ pub(super) struct Pending {
 }
 
 impl Pending {
-    /// Which allowance it uses. The early retries of a security notice must not wait behind refused events.
+    /// Whether it counts against the limit on concurrent retries. The early retries of a security notice do not,
+    /// because they must not wait behind refused events.
     fn is_retry(&self) -> bool {
         let is_urgent = self.delivery.is_security_notice() && self.delivery.failures < REFUSALS_UNTIL_SET_ASIDE;
         self.due_ms > 0 && !(is_urgent && self.event.is_some())
@@ -127,18 +128,23 @@ impl DeliveryQueue {
         let Some(Pending { delivery, .. }) = self.remove(number) else { return };
         self.successes += 1;
         self.answered = self.answered.max(number);
-        // The id is in use again, and the app would delete its new owner's data.
-        let lane = self.lanes.get(&delivery.account);
-        for deletion in Vec::from_iter(lane.into_iter().flat_map(|lane| lane.deletions.range(..number).copied())) {
-            self.update(deletion, |pending| {
-                pending.delivery.needs_operator = true;
-                pending.delivery.is_superseded = true;
-            });
-        }
+        self.supersede_deletions(&delivery.account, number);
         for failed in self.throttle.on_success() {
             self.update(failed, |pending| {
                 pending.delivery.is_set_aside = pending.delivery.needs_operator;
                 pending.due_ms = pending.due_ms.min(1);
+            });
+        }
+    }
+
+    /// Stops the retries of the set-aside deletions before event `number`. The id is in use again, and the app would
+    /// delete its new owner's data.
+    pub(super) fn supersede_deletions(&mut self, account: &Bytes, number: u64) {
+        let lane = self.lanes.get(account);
+        for deletion in Vec::from_iter(lane.into_iter().flat_map(|lane| lane.deletions.range(..number).copied())) {
+            self.update(deletion, |pending| {
+                pending.delivery.needs_operator = true;
+                pending.delivery.is_superseded = true;
             });
         }
     }

@@ -103,7 +103,7 @@ impl WebhookSender {
                     save_at = Instant::now() + TICK;
                 }
                 Some((number, mut attempt)) = attempts.next() => {
-                    // No operator could undo what it causes.
+                    // Before cluster version 4, an operator cannot enable an endpoint again, so 410 is a plain error.
                     if let Attempt::Failed(DeliveryFailure { kind: kind @ FailureKind::Gone, .. }) = &mut attempt
                         && !self.can_hold(&stored)
                     {
@@ -137,7 +137,7 @@ impl WebhookSender {
         Ok((state, EventReader::new(&self.env, &self.router, cursor)))
     }
 
-    /// `event` is the event itself, or else what finds it in the log.
+    /// `Err` holds the record with which to fetch the event from the log.
     async fn attempt(&self, endpoint: &dyn WebhookEndpoint, event: Result<Event, Delivery>) -> Attempt {
         let event = match event {
             Ok(event) => event,

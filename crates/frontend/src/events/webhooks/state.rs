@@ -55,6 +55,8 @@ impl<'a> EndpointState<'a> {
             if is_gap || self.endpoint.wants(&delivery.type_name) {
                 number += 1;
                 self.queue.push(number, delivery, Some(event), now);
+            } else {
+                self.queue.supersede_deletions(&delivery.account, number + 1);
             }
         }
         self.checkpoint.on_read(number, after.clone());

@@ -3,15 +3,18 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kindred_core::account::event_log::WebhookProgress;
 use kindred_wire::pb::events::v1::Event;
 use kindred_wire::pb::events::v1::event::Kind;
+use kindred_wire::shards::BoxFuture;
 use prost::Message as _;
 
 use super::checkpoint::Checkpoint;
-use super::endpoint::DeliveryFailure;
 use super::endpoint::FailureKind::{self, Error, Gone, Refused, Unavailable};
+use super::endpoint::{DeliveryFailure, WebhookEndpoint};
 use super::held::Delivery;
 use super::queue::{DeliveryQueue, Now};
+use super::state::EndpointState;
 use crate::events::cursor::Cursor;
 
 const RETENTION_MS: u64 = 10_000_000;
@@ -135,6 +138,36 @@ fn deletion_is_not_retried_once_its_id_is_in_use_again_and_ends_as_a_gap() {
     let mut sender = Sender::with("a1- a2");
     assert!(sender.run(20, failing(Refused, "a1")).ends_with("15:a1- 15:a2"));
     assert_eq!([sender.run(10_010, |_| None), sender.stored()], ["10001:gap", "2"]);
+}
+
+struct OnlyDeletions;
+
+impl WebhookEndpoint for OnlyDeletions {
+    fn name(&self) -> &str {
+        "app"
+    }
+
+    fn wants(&self, type_name: &str) -> bool {
+        type_name == "account.deleted"
+    }
+
+    fn deliver(&self, _: Event) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async { Ok(()) })
+    }
+}
+
+#[test]
+fn an_event_that_the_endpoint_does_not_want_also_supersedes_a_deletion() {
+    let mut sender = Sender::with("a1-");
+    sender.run(20, failing(Refused, "a1"));
+    let mut stored = WebhookProgress::default();
+    stored.held.last_number = 1;
+    let mut state = EndpointState::new(&OnlyDeletions, &stored, Cursor::default());
+    let now = sender.now();
+    state.queue = sender.queue;
+    let linked = Event { account: "a".into(), kind: Some(Kind::SessionLinked(Default::default())), ..Event::default() };
+    state.on_read(vec![linked], &[], &Cursor::default(), now);
+    assert_eq!(state.queue.take_due(RETENTION_MS), [0; 0]);
 }
 
 #[test]
