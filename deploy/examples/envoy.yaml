@@ -47,7 +47,7 @@ local_reply_config:
 # 3. Only to check over HTTP instead of gRPC: replace grpc_service with these fields, use port 7403, and remove
 # typed_extension_protocol_options from the cluster.
 #
-# Invalid paths then get 400, and headers over 16 KiB get 431. Envoy treats the sidecar's 503 as an error, so
+# Invalid paths then get 400, and headers over 64 KiB get 431. Envoy treats the sidecar's 503 as an error, so
 # local_reply_config supplies that body too.
 allowed_headers: { patterns: [{ exact: dpop }, { exact: x-forwarded-proto }] }
 http_service:

@@ -12,7 +12,7 @@ from support import ROOT, ManualClock, checkpoint, run
 
 from kindred_server.checks import jose
 from kindred_server.checks.checker import Checker, CheckSettings, Credentials
-from kindred_server.checks.nonces import NONCE_TTL_MS, derive_key, verify_nonce
+from kindred_server.checks.nonces import NONCE_TTL_MS, derive_key, issue_nonce, verify_nonce
 from kindred_server.checks.replay import ReplayCache
 from kindred_server.checks.state import State
 from kindred_server.checks.url import Url, parse_public_urls
@@ -141,6 +141,15 @@ def test_a_process_serves_the_regions_whose_revocations_it_has():
     other = next(case for case in VECTORS["cases"] if case["name"] == "second region")
     assert [decide(checker, case)["verdict"] for case in (other, VALID_CASE)] == ["UNDETERMINED", "VALID"]
     assert (checker.state.is_ready, checker.state.age_ms) == (True, 7)
+    with pytest.raises(Refusal) as refused:
+        checker.state.check(other["authorization"].split()[1], None)
+    assert "region us are missing" in refused.value.advice
+
+
+def test_a_nonce_from_the_future_is_explained_by_the_offset():
+    with pytest.raises(Refusal) as refused:
+        verify_nonce(issue_nonce(b"key", 9000), [b"key"], 0)
+    assert "9 s ahead" in refused.value.advice
 
 
 def verdict_of(state, session):

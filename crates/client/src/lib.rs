@@ -189,6 +189,8 @@ impl RetryPolicy {
 #[derive(Clone)]
 pub struct Client {
     channels: Vec<RpcChannel>,
+    /// In the order of `channels`.
+    addresses: Arc<[String]>,
     /// The approval batcher of each node, in the order of `channels`.
     batchers: Arc<[ApprovalBatcher]>,
     preferred: Arc<AtomicUsize>,
@@ -214,6 +216,7 @@ impl Client {
         let retries = Arc::new(RetryBudget::new(env::real()));
         Ok(Self {
             channels,
+            addresses: addresses.into(),
             batchers,
             preferred: Arc::default(),
             retry_policy: RetryPolicy::default(),

@@ -3,6 +3,7 @@ import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { toFeedLine } from '../../src/server/backend/feed-lines.js';
 import { parseNdjson } from '../../src/server/backend/ndjson.js';
+import { issueNonce, verifyNonce } from '../../src/server/checks/nonces.js';
 import { ReplayCache } from '../../src/server/checks/replay.js';
 import { parseSubject } from '../../src/server/checks/token.js';
 import { expectedUrls, normalizeUrl, parsePublicUrl, requestUrl } from '../../src/server/checks/url.js';
@@ -179,6 +180,7 @@ describe('the replay cache', () => {
     const cache = new ReplayCache(2);
     const use = (holder: string, issuedMs: number, nowMs: number) => cache.use({ holder, jti: 'a' }, issuedMs, nowMs);
     expect([use('a', 0, 0), use('b', 0, 0), use('c', 0, 0)?.verdict]).toEqual([undefined, undefined, 'UNDETERMINED']);
+    expect(use('c', 0, 0)?.advice).toContain('replay cache is full');
     expect([use('c', 10_001, 10_001), use('d', 0, 10_001)?.reason]).toEqual([undefined, 'DPOP_NONCE_STALE']);
     for (let nowMs = 30_000; nowMs < 900_000; nowMs += 20_000) expect(use(`${nowMs}`, nowMs, nowMs)).toBeUndefined();
   });
@@ -217,5 +219,12 @@ describe('the state', () => {
       await checkpoint(0);
       expect(state.refusalOf(id!)?.verdict).toBe(verdict);
     }
+  });
+});
+
+test('a nonce from the future is explained by the offset', () => {
+  const secret = Buffer.alloc(32);
+  expect(verifyNonce(issueNonce(secret, 9_000), [secret], 0)).toMatchObject({
+    advice: expect.stringContaining('9 s ahead'),
   });
 });

@@ -156,6 +156,9 @@ describe('following', () => {
     const { kindred, status } = await follow(lines(keys, { ...line, partial_sync: { ...sync, regions: ['eu'] } }));
     await kindred.ready();
     expect([await status('POST'), await status('second region')]).toEqual([200, 503]);
+    const { url, token } = vector('second region');
+    const request = new Request(url, { headers: { authorization: `Bearer ${token}` } });
+    expect(await (await kindred.fetch(() => new Response())(request)).text()).toContain('region us are missing');
   });
 
   test('is UNDETERMINED until a checkpoint has a sync', async () => {

@@ -70,8 +70,7 @@ pub(crate) async fn start(
     let (requests, receiver) = mpsc::unbounded_channel();
     let positions = progress.positions();
     let gateway = progress.subscriber.clone().into();
-    let follow =
-        edge::Follow { shards: Vec::new(), after: positions.clone(), gateway, uncounted: false, token_floors: true };
+    let follow = edge::Follow { after: positions.clone(), gateway, token_floors: true, ..edge::Follow::default() };
     for message in [Message::Follow(follow), Message::Applied(edge::Applied { positions })] {
         let _ = requests.send(edge::WatchRequest { message: Some(message) });
     }

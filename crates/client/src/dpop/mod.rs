@@ -115,6 +115,11 @@ impl Proof {
     pub fn key(&self) -> &PublicKey {
         &self.key
     }
+
+    /// The proof's id for a shared replay cache: a hash of its key and `jti`, in hexadecimal.
+    pub fn id(&self) -> String {
+        kindred_core::id::hex(&self.id.0)
+    }
 }
 
 /// Verifies proofs, issues nonces and remembers the proofs that were used. Share one among all requests of a process.
@@ -133,8 +138,8 @@ impl Verifier {
         let clock = ProofClock::new(env);
         let started_ms = clock.now_ms();
         let nonces = match options.freshness {
-            Freshness::Nonce => Some(Nonces::new(env, &NonceKey::random(env))),
-            Freshness::SharedNonce(key) => Some(Nonces::new(env, &key)),
+            Freshness::Nonce => Some(Nonces::new(env, None)),
+            Freshness::SharedNonce(key) => Some(Nonces::new(env, Some(key))),
             Freshness::IssuedAt => None,
         };
         let lifetime_ms = if nonces.is_some() { NONCE_TTL_MS } else { IAT_LEEWAY_MS };
@@ -224,7 +229,10 @@ impl Verifier {
     /// The message of `error`, which `request` has got, with the URLs, methods or times that differ. Like the error's
     /// own message, it has no character that needs escaping in a header or in JSON.
     pub fn explain(&self, request: &Request<'_>, error: Error) -> String {
-        let proof = request.proofs.first().filter(|_| matches!(error, Error::Url | Error::Method | Error::IssuedAt));
+        let proof = request
+            .proofs
+            .first()
+            .filter(|_| matches!(error, Error::Url | Error::Method | Error::IssuedAt | Error::NonceStale));
         let Some((_, claims)) = proof.and_then(|proof| proof::verify(proof).ok()) else { return error.to_string() };
         let method =
             |text: &str| text.chars().filter(char::is_ascii_alphabetic).take(QUOTED_METHOD_CHARS_MAX).collect();
@@ -233,6 +241,7 @@ impl Verifier {
                 let offset_s = claims.issued_ms.saturating_sub(self.clock.now_ms()) / 1_000;
                 return format!("{error} (it is {offset_s:+} s from the server's clock)");
             }
+            Error::NonceStale => return self.explain_early_nonce(claims.nonce.as_deref()).unwrap_or(error.to_string()),
             Error::Method => (method(&claims.method), method(request.method), "set htm to the method of the request"),
             _ => (
                 url::quote(&url::normalize(&claims.url).unwrap_or_default()),
@@ -243,11 +252,24 @@ impl Verifier {
         format!("the DPoP proof is for {signed}, but the request is for {expected}; {advice}")
     }
 
+    fn explain_early_nonce(&self, nonce: Option<&str>) -> Option<String> {
+        let ahead_s = self.nonces.as_ref()?.ahead_ms(nonce?, self.clock.now_ms())? / 1_000;
+        Some(format!("the DPoP nonce is from a clock that is {ahead_s} s ahead; synchronize the servers' clocks"))
+    }
+
     /// Dates nonces by [`Gateway::cluster_time_ms`] from now on, so that replicas agree whatever their own clocks say.
     /// Call it before each check.
     pub fn follow_clock(&self, cluster_time_ms: u64) {
         if self.nonces.is_some() {
             self.clock.follow(cluster_time_ms);
+        }
+    }
+
+    /// Takes the keys of nonces from the cluster, with the effect of [`Freshness::SharedNonce`]. Call it before each
+    /// check, with a gateway in a strict [`Mode`](crate::gateway::Mode).
+    pub fn follow_nonce_keys(&self, gateway: &Gateway) {
+        if let Some(nonces) = &self.nonces {
+            nonces.follow(gateway.nonce_secrets());
         }
     }
 }

@@ -5,9 +5,12 @@
 //! ```
 
 use std::fmt;
+use std::sync::Arc;
 
+use arc_swap::ArcSwap;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use kindred_core::env::Env;
 use sha2::{Digest as _, Sha256, Sha512};
@@ -44,19 +47,40 @@ impl fmt::Debug for NonceKey {
 }
 
 pub(super) struct Nonces {
-    mac: Hmac<Sha256>,
+    own_key: Hmac<Sha256>,
+    /// Whether other processes have `own_key`. It then issues the nonces, because they may have no other.
+    is_own_key_shared: bool,
+    of_cluster: ArcSwap<ClusterKeys>,
     /// Verifiers of release 0.3.0 use it to recognize their own nonces.
     issuer: [u8; 8],
 }
 
+#[derive(Default)]
+struct ClusterKeys {
+    secrets: Arc<Vec<Bytes>>,
+    keys: Vec<Hmac<Sha256>>,
+}
+
 impl Nonces {
-    pub(super) fn new(env: &Env, key: &NonceKey) -> Self {
-        Self { mac: Hmac::new(&key.0.into()), issuer: env.random() }
+    pub(super) fn new(env: &Env, shared: Option<NonceKey>) -> Self {
+        let is_own_key_shared = shared.is_some();
+        let own_key = Hmac::new(&shared.unwrap_or_else(|| NonceKey::random(env)).0.into());
+        Self { own_key, is_own_key_shared, of_cluster: ArcSwap::default(), issuer: env.random() }
+    }
+
+    pub(super) fn follow(&self, secrets: Arc<Vec<Bytes>>) {
+        if !Arc::ptr_eq(&secrets, &self.of_cluster.load().secrets) {
+            let keys = secrets.iter().filter_map(|secret| NonceKey::from_secret(secret));
+            let keys = keys.map(|key| Hmac::new(&key.0.into())).collect();
+            self.of_cluster.store(Arc::new(ClusterKeys { secrets, keys }));
+        }
     }
 
     pub(super) fn issue(&self, now_ms: i64) -> String {
         let time = now_ms.to_be_bytes();
-        let tag = self.mac(&self.issuer, &time).finalize().into_bytes();
+        let of_cluster = self.of_cluster.load();
+        let key = of_cluster.keys.first().filter(|_| !self.is_own_key_shared).unwrap_or(&self.own_key);
+        let tag = mac(key, &self.issuer, &time).finalize().into_bytes();
         URL_SAFE_NO_PAD.encode([&self.issuer[..], &time[..], &tag[..TAG_LEN]].concat())
     }
 
@@ -67,15 +91,23 @@ impl Nonces {
         if is_current { Ok(issued_ms) } else { Err(Error::NonceStale) }
     }
 
+    /// How far a genuine nonce is in the future, if that is too far.
+    pub(super) fn ahead_ms(&self, nonce: &str, now_ms: i64) -> Option<i64> {
+        Some(self.authenticate(nonce)?.saturating_sub(now_ms)).filter(|ahead_ms| *ahead_ms > CLOCK_SKEW_MS_MAX)
+    }
+
     fn authenticate(&self, nonce: &str) -> Option<i64> {
         let bytes = URL_SAFE_NO_PAD.decode(nonce).ok()?;
         let (issuer, rest) = bytes.split_first_chunk::<8>()?;
         let (time, tag) = rest.split_first_chunk::<8>()?;
-        let is_genuine = tag.len() == TAG_LEN && self.mac(issuer, time).verify_truncated_left(tag).is_ok();
+        let of_cluster = self.of_cluster.load();
+        let mut keys = of_cluster.keys.iter().chain([&self.own_key]);
+        let is_genuine =
+            tag.len() == TAG_LEN && keys.any(|key| mac(key, issuer, time).verify_truncated_left(tag).is_ok());
         is_genuine.then(|| i64::from_be_bytes(*time))
     }
+}
 
-    fn mac(&self, issuer: &[u8; 8], time: &[u8; 8]) -> Hmac<Sha256> {
-        self.mac.clone().chain_update(issuer).chain_update(time)
-    }
+fn mac(key: &Hmac<Sha256>, issuer: &[u8; 8], time: &[u8; 8]) -> Hmac<Sha256> {
+    key.clone().chain_update(issuer).chain_update(time)
 }

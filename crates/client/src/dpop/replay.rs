@@ -18,7 +18,7 @@ const EXPIRY_BATCH: usize = 8;
 /// A hash of a proof's key and `jti`. It covers the key so that no device can use up another's `jti`, and not the
 /// signature, which anyone can alter with ECDSA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct ProofId([u8; 16]);
+pub(super) struct ProofId(pub(super) [u8; 16]);
 
 impl ProofId {
     pub(super) fn new(key: &PublicKey, jti: &str) -> Self {

@@ -166,6 +166,9 @@ impl Gateway {
     pub fn start_as(mode: Mode, client: &Client, env: &Env, options: Options) -> io::Result<Self> {
         let failstatic_ms = u64::try_from(options.failstatic.min(FAILSTATIC_MAX).as_millis()).unwrap_or(u64::MAX);
         let state = Arc::new(GatewayState::new(env.clone(), failstatic_ms, options.tokens_max));
+        if mode == Mode::StrictWithLocks {
+            state.floors.enforce_locks();
+        }
         if let Some(path) = &options.file {
             match state_file::read(&state, path) {
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => {
@@ -217,6 +220,15 @@ impl Gateway {
         self.state.session(token).is_ok_and(|session| self.state.floors.denies(&session.account, token))
     }
 
+    /// The token's home region, if a check is [`Verdict::Undetermined`] because that region has sent no revocations.
+    pub fn missing_region(&self, token: &str) -> Option<String> {
+        self.state.missing_region(token)
+    }
+
+    pub(crate) fn nonce_secrets(&self) -> Arc<Vec<bytes::Bytes>> {
+        self.state.nonce_secrets.load_full()
+    }
+
     /// Completes with the name of a background task that has panicked. The gateway then no longer follows the cluster,
     /// so start a new one or end the process.
     pub async fn panicked(&self) -> &'static str {
@@ -238,6 +250,12 @@ impl Gateway {
     #[deprecated(note = "renamed to `check_with_key`")]
     pub fn check_held(&self, token: &str, holder: &PublicKey) -> Verdict {
         self.check_with_key(token, holder)
+    }
+
+    /// Why a token that [`Self::check`] has accepted is now refused, if it is. Use it to end a long response. It
+    /// verifies neither the signature nor the expiry, because a response may outlive its token and that token's key.
+    pub fn recheck(&self, token: &str) -> Option<Verdict> {
+        self.state.recheck(token)
     }
 
     /// Verifies the token locally, then validates its session at a node and records a sign-out. Returns within two
@@ -392,7 +410,7 @@ async fn follow_revocations(
     let mut feed = Feed::follow(&client, after);
     feed.is_uncounted = mode == Mode::ReplayOnly;
     feed.details = pauses.is_some().then(FeedDetails::default);
-    let mut rules = pauses.map(|pauses| StrictRules::new(pauses, mode == Mode::StrictWithLocks, client.channels.len()));
+    let mut rules = pauses.map(|pauses| StrictRules::new(pauses, client.channels.len()));
     let mut replay = RevocationReplay::default();
     loop {
         let mut event = tokio::select! {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
+use bytes::Bytes;
 use kindred_core::env::Env;
 use kindred_core::id::{PublicKey, SessionId};
 use kindred_core::mutant;
@@ -34,6 +35,7 @@ pub(crate) struct GatewayState {
     /// Replaces `failstatic_ms` if it is shorter.
     trust_ms: AtomicI64,
     pub(crate) floors: TokenFloors,
+    pub(crate) nonce_secrets: ArcSwap<Vec<Bytes>>,
     tokens: TokenCache,
     keys: ArcSwap<Keys>,
     published_keys: PublishedKeys,
@@ -64,6 +66,7 @@ impl GatewayState {
             failstatic_ms: i64::try_from(failstatic_ms).unwrap_or(i64::MAX),
             trust_ms: AtomicI64::new(i64::MAX),
             floors: TokenFloors::default(),
+            nonce_secrets: ArcSwap::default(),
             tokens: TokenCache::new(tokens_max, &env),
             keys: ArcSwap::default(),
             published_keys: PublishedKeys::default(),
@@ -164,6 +167,19 @@ impl GatewayState {
             return Verdict::Stale(TokenError::Expired);
         }
         Verdict::Valid(session)
+    }
+
+    pub(crate) fn recheck(&self, token: &str) -> Option<Verdict> {
+        let Some(claims) = claims(token) else { return Some(Verdict::Malformed(TokenError::Unreadable)) };
+        let stale = || self.floors.denies(&claims.account, token).then_some(Verdict::Stale(TokenError::Expired));
+        let undetermined = (!self.is_fresh()).then_some(Verdict::Undetermined { retry_after_ms: RETRY_AFTER_MS });
+        self.denied(&claims.session).or_else(stale).or(undetermined)
+    }
+
+    /// The token's home region, if only other regions' revocations have arrived.
+    pub(crate) fn missing_region(&self, token: &str) -> Option<String> {
+        let is_partial = self.is_fresh() && self.age_ms().is_none() && self.verify(token).is_ok();
+        claims(token).map(|it| it.region).filter(|it| is_partial && self.revoked().region_complete_ms(it).is_none())
     }
 
     /// The verdict for a revoked or suspended session, regardless of its token.

@@ -8,6 +8,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
+use bytes::Bytes;
 use kindred_core::crypto::canonical::sha256;
 use kindred_core::id::Digest;
 use kindred_wire::convert::raw;
@@ -37,6 +38,8 @@ struct StateFile {
     clock_ahead_ms: i64,
     #[prost(message, repeated, tag = "6")]
     floors: Vec<TokenFloor>,
+    #[prost(bytes = "bytes", repeated, tag = "7")]
+    nonce_secrets: Vec<Bytes>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -61,10 +64,11 @@ pub(crate) fn write(state: &GatewayState, path: &Path) -> io::Result<()> {
     let clock_ahead_ms = state.clock_ahead_ms();
     let shards = shards(state);
     let floors = state.floors.export(state.now_ms());
-    let stored = StateFile { wall_ms, keys, shards, clock_ahead_ms, floors }.encode_to_vec();
+    let nonce_secrets = state.nonce_secrets.load().to_vec();
+    let stored = StateFile { wall_ms, keys, shards, clock_ahead_ms, floors, nonce_secrets }.encode_to_vec();
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".new");
-    // Owner-only, because the file reveals which sessions ended and why.
+    // Owner-only, because the file has the nonce secrets, and reveals which sessions ended and why.
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
     file.write_all(sha256(&[&stored]).as_bytes())?;
     file.write_all(&stored)?;
@@ -107,7 +111,7 @@ pub(crate) fn read(state: &GatewayState, path: &Path) -> io::Result<()> {
     if sha256(&[stored]).as_bytes() != digest {
         return Err(corrupt());
     }
-    let StateFile { wall_ms, keys, shards, clock_ahead_ms, floors } =
+    let StateFile { wall_ms, keys, shards, clock_ahead_ms, floors, nonce_secrets } =
         StateFile::decode(stored).map_err(|_| corrupt())?;
     // The wall clock measures the downtime; if it went backwards, the age of the state is unknown. Downtime does not
     // count against a revocation's retention, so a wrong clock cannot drop one.
@@ -119,6 +123,7 @@ pub(crate) fn read(state: &GatewayState, path: &Path) -> io::Result<()> {
     }
     state.replace_keys(keys.unwrap_or_default());
     floors.iter().for_each(|floor| state.floors.raise(floor, state.now_ms()));
+    state.nonce_secrets.store(nonce_secrets.into());
     let too_old_ms = state.window_start_ms();
     state.update_revocations(|revoked, now_ms| {
         for StoredShard { shard, position, age_ms, revocations, suspensions } in shards {

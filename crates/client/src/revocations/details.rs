@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use kindred_wire::pb::edge::v1::watch_reply::Event;
 use kindred_wire::pb::edge::v1::{TokenFloor, WatchReply};
 
@@ -13,11 +14,16 @@ pub(crate) struct FeedDetails {
     pub(crate) regions: BTreeMap<u32, String>,
     /// The node's clock in the latest message; 0 if that has none.
     pub(crate) wall_ms: u64,
+    /// New secrets, until the reader takes them.
+    pub(crate) nonce_secrets: Option<Vec<Bytes>>,
 }
 
 impl FeedDetails {
     pub(super) fn take_from(&mut self, reply: &mut WatchReply) {
         self.wall_ms = reply.wall_ms;
+        if !reply.nonce_secrets.is_empty() {
+            self.nonce_secrets = Some(std::mem::take(&mut reply.nonce_secrets));
+        }
         if !reply.regions.is_empty() {
             self.regions = reply.shards.iter().copied().zip(reply.regions.drain(..)).collect();
         }

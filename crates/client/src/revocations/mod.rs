@@ -253,6 +253,11 @@ impl Feed {
         self.last_error.as_ref()
     }
 
+    /// The address of the node that gave [`Self::last_error`].
+    pub(crate) fn failed_address(&self) -> &str {
+        &self.client.addresses[self.node.saturating_sub(1) % self.client.addresses.len()]
+    }
+
     #[doc(hidden)]
     #[deprecated(note = "renamed to `last_error`")]
     pub fn trouble(&self) -> Option<&Status> {
@@ -275,6 +280,7 @@ impl Feed {
                             gateway: self.gateway.clone(),
                             uncounted: self.is_uncounted,
                             token_floors: self.details.is_some(),
+                            nonce_secrets: self.details.is_some(),
                         };
                         let requests = requests(follow, self.applied.subscribe());
                         let mut revocations = RevocationsClient::new(self.client.nth(self.node));

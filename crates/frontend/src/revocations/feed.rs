@@ -94,6 +94,8 @@ pub(super) struct FeedState {
     messages: Fuse<Streaming<pb::WatchRequest>>,
     subscription: Subscription,
     is_uncounted: bool,
+    /// The version of the keys whose nonce secrets were sent. `None` if the subscriber wants none.
+    nonce_version: Option<u64>,
     /// For a subscription to all shards: the shard map epoch and the shards at that epoch.
     all_shards: Option<(u64, BTreeSet<ShardId>)>,
     /// The gateway id and shard list, sent with the first message.
@@ -212,6 +214,7 @@ impl FeedState {
             messages,
             subscription,
             is_uncounted: follow.uncounted,
+            nonce_version: follow.nonce_secrets.then_some(0),
             all_shards,
             greeting,
             polls,
@@ -237,6 +240,7 @@ impl FeedState {
             if let Some(mut reply) = self.outbox.pop_front() {
                 (reply.gateway, reply.shards) = self.greeting.take().unwrap_or_default();
                 reply.regions = reply.shards.iter().map(|shard| self.feed.region_of(ShardId(*shard))).collect();
+                reply.nonce_secrets = self.changed_nonce_secrets().unwrap_or_default();
                 self.number += 1;
                 reply.number = self.number;
                 if let Some(position) = &mut reply.position {
@@ -259,6 +263,13 @@ impl FeedState {
                 else => return Err(Failure::new(Reason::ShardUnavailable).into()),
             }
         }
+    }
+
+    fn changed_nonce_secrets(&mut self) -> Option<Vec<Bytes>> {
+        let sent = self.nonce_version.as_mut()?;
+        let ring = self.feed.signer.known_ring().filter(|ring| ring.set.version != *sent)?;
+        *sent = ring.set.version;
+        Some(ring.nonce_secrets().iter().map(|secret| convert::raw(secret.as_bytes())).collect())
     }
 
     /// Ends the stream when a shard is added or removed, so that the client resubscribes. Checked after each poll: a

@@ -9,9 +9,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use kindred_core::crypto::canonical::sha256;
 use kindred_core::crypto::region_keys::{KeyStage, Purpose, RegionKeys};
 use kindred_core::env::Env;
-use kindred_core::id::{RegionIndex, RegionKeyId, ShardId};
+use kindred_core::id::{Digest, RegionIndex, RegionKeyId, ShardId};
 use kindred_core::limits::SIGNER_AGE_MS_MAX;
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::reason::Reason;
@@ -38,6 +39,20 @@ pub(crate) struct KeyRing {
     pub(crate) keys: RegionKeys,
     /// The active token keys that this node can decrypt.
     signers: BTreeMap<RegionIndex, Signer>,
+}
+
+impl KeyRing {
+    /// The secrets of gateways' DPoP nonces, starting with the one that issues them.
+    ///
+    /// They follow the first region's token keys, so each is known long before and after its use. They are hashes of
+    /// the encrypted keys, because every node has those, and no API returns them.
+    pub(crate) fn nonce_secrets(&self) -> Vec<Digest> {
+        let mut keys: Vec<_> = self.keys.keys.iter().filter(|key| key.purpose == Purpose::Token).collect();
+        let first_region = keys.iter().map(|key| key.region).min();
+        keys.retain(|key| Some(key.region) == first_region);
+        keys.sort_by_key(|key| key.stage != KeyStage::Active);
+        keys.iter().map(|key| sha256(&[b"kindred gateway nonce secret", &key.encrypted])).collect()
+    }
 }
 
 #[derive(Clone)]
@@ -148,6 +163,11 @@ impl TokenSigner {
     /// The version of the cached keys, or 0 if there are none yet.
     pub(crate) fn known_version(&self) -> u64 {
         self.peek_cache().map_or(0, |cached| cached.ring.set.version)
+    }
+
+    /// The cached keys, without a refresh.
+    pub(crate) fn known_ring(&self) -> Option<Arc<KeyRing>> {
+        self.peek_cache().map(|cached| cached.ring)
     }
 
     pub(crate) async fn latest_ring(&self) -> Result<Arc<KeyRing>, Failure> {

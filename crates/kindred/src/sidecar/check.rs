@@ -14,15 +14,15 @@ pub(super) use self::pb::checks_server::SERVICE_NAME;
 use self::pb::checks_server::{Checks, ChecksServer};
 use super::dpop::Checker;
 use super::metrics;
-use super::response::{Outcome, VerdictText};
+use super::response::{Outcome, RETRY_AFTER_MS, VerdictText};
 
 #[allow(clippy::all)]
 mod pb {
     tonic::include_proto!("kindred.sidecar.v1");
 }
 
-/// Maximum request size: room for a token, a DPoP proof, a URL and future fields.
-const REQUEST_BYTES_MAX: usize = 2 * TOKEN_BYTES_MAX + 2 * dpop::PROOF_BYTES_MAX;
+/// Maximum request size: room for the 500 tokens of a `Recheck`.
+const REQUEST_BYTES_MAX: usize = 512 * TOKEN_BYTES_MAX;
 
 pub(super) struct ChecksService(Checker);
 
@@ -60,13 +60,23 @@ impl Checks for ChecksService {
             token,
             proofs: proofs.iter().map(String::as_str).collect(),
         });
-        let outcome = Outcome::of(&self.0, request.as_ref());
+        let (outcome, proof_id) = Outcome::with_proof_id(&self.0, request.as_ref());
         let scheme = self.0.scheme(request.as_ref());
         Ok(Response::new(pb::CheckHttpReply {
             result: Some(to_reply(&outcome, scheme)),
             www_authenticate: outcome.challenge(scheme).unwrap_or_default(),
             dpop_nonce: self.0.nonce(request.as_ref()).unwrap_or_default(),
+            proof_id: proof_id.unwrap_or_default(),
         }))
+    }
+
+    async fn recheck(&self, request: Request<pb::RecheckRequest>) -> Result<Response<pb::RecheckReply>, Status> {
+        self.0.catch_up().await;
+        let refusals = (0..).zip(&request.get_ref().tokens).filter_map(|(index, token)| {
+            let outcome = Outcome::of_token(&self.0, token, self.0.gateway.recheck(token)?);
+            Some((index, to_reply(&outcome, Scheme::Bearer)))
+        });
+        Ok(Response::new(pb::RecheckReply { refusals: refusals.collect() }))
     }
 }
 
@@ -79,7 +89,11 @@ fn to_reply(outcome: &Outcome, scheme: Scheme) -> pb::CheckReply {
         advice: advice.into_owned(),
         ..pb::CheckReply::default()
     };
-    let Outcome::Checked(verdict) = outcome else { return reply };
+    let verdict = match outcome {
+        Outcome::Checked(verdict) => verdict,
+        Outcome::Undetermined(_) => &Verdict::Undetermined { retry_after_ms: RETRY_AFTER_MS },
+        _ => return reply,
+    };
     match verdict {
         Verdict::Valid(session) => {
             let account = raw(session.account.as_bytes());

@@ -23,10 +23,17 @@ pub(super) struct DpopArgs {
     /// By default, a proof must name the scheme and host that the proxy reports.
     #[arg(long, value_name = "URL", value_delimiter = ',')]
     dpop_origin: Vec<Origin>,
-    /// File with a secret of at least 32 characters. Sidecars that share it accept each other's DPoP nonces.
+    /// Accept the DPoP nonces of the other sidecars that have this flag. The cluster supplies and rotates their key.
     ///
     /// Needed if a load balancer spreads one device's requests over several sidecars. Each of them then accepts a
-    /// captured proof once. By default, only the process that issued a nonce accepts it.
+    /// captured proof once, unless your API remembers X-Kindred-Proof. By default, only the process that issued a
+    /// nonce accepts it. The nodes must run release 0.4.0 or later.
+    #[arg(long, conflicts_with = "no_dpop_nonce")]
+    pub(super) share_dpop_nonces: bool,
+    /// File with a secret of at least 32 characters. Sidecars that share it accept each other's DPoP nonces.
+    ///
+    /// Use it instead of --share-dpop-nonces to share nonces with the packages for Node and Python. With both flags,
+    /// this key issues the nonces, and the cluster's are also accepted.
     #[arg(long, value_name = "FILE")]
     dpop_nonce_key: Option<PathBuf>,
     /// Do not ask for DPoP nonces. A proof's iat must then be within 60 s of this machine's clock.
@@ -67,6 +74,7 @@ pub(crate) fn read_nonce_key(path: &Path) -> anyhow::Result<NonceKey> {
 pub(super) struct Checker {
     pub(super) gateway: Gateway,
     pub(super) verifier: Arc<Verifier>,
+    pub(super) shares_nonces: bool,
 }
 
 impl Checker {
@@ -74,12 +82,29 @@ impl Checker {
     pub(super) async fn catch_up(&self) {
         self.gateway.caught_up().await;
         self.verifier.follow_clock(self.gateway.cluster_time_ms());
+        if self.shares_nonces {
+            self.verifier.follow_nonce_keys(&self.gateway);
+        }
     }
 
-    pub(super) fn check(&self, request: &Request<'_>) -> Result<Verdict, dpop::Error> {
-        let checked = self.gateway.check_request(&self.verifier, request);
+    /// Returns the verdict, and the id of a proof that was accepted.
+    pub(super) fn check(&self, request: &Request<'_>) -> Result<(Verdict, Option<String>), dpop::Error> {
+        let checked = match request.scheme {
+            Scheme::Bearer => self.gateway.check_request(&self.verifier, request).map(|verdict| (verdict, None)),
+            Scheme::Dpop => self.check_proof(request),
+        };
         metrics::record_dpop(checked.as_ref().map(|_| request.scheme).map_err(|error| *error));
         checked
+    }
+
+    fn check_proof(&self, request: &Request<'_>) -> Result<(Verdict, Option<String>), dpop::Error> {
+        let proof = self.verifier.verify(request)?;
+        let verdict = self.gateway.check_with_key(request.token, proof.key());
+        let id = matches!(verdict, Verdict::Valid(_)).then(|| proof.id());
+        if id.is_some() {
+            self.verifier.consume(proof)?;
+        }
+        Ok((verdict, id))
     }
 
     /// The scheme of the challenges in the response to `request`.

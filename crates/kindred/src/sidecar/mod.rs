@@ -73,8 +73,6 @@ pub struct Args {
           value_parser = clap::value_parser!(u64).range(1_000..=100_000_000))]
     tokens: u64,
     /// Refuse the tokens of a locked account as STALE. It needs cluster version 4.
-    ///
-    /// When you add this flag, delete the --file, or the sidecar misses the locks that already exist.
     #[arg(long)]
     enforce_locks: bool,
     #[command(flatten)]
@@ -127,7 +125,8 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     let mode = if args.enforce_locks { Mode::StrictWithLocks } else { Mode::Strict };
     let gateway = Gateway::start_as(mode, &nodes, &env, options).context("--file")?;
     let readiness = Readiness { gateway: gateway.clone(), net };
-    let checker = Checker { gateway: gateway.clone(), verifier: verifier.clone() };
+    let checker =
+        Checker { gateway: gateway.clone(), verifier: verifier.clone(), shares_nonces: args.dpop.share_dpop_nonces };
     let checks = listen_unauthenticated(&args.listen).await?;
     tracing::info!(listen = %checks.local_addr()?, "serving token checks");
     let checks = http::serve_checks(checks, checker.clone(), http_max, env.clone());

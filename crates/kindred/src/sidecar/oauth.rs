@@ -29,6 +29,7 @@ use super::dpop::{Checker, original_url};
 use super::metrics;
 use super::response::Outcome;
 
+const CANNOT_END: &str = "the session cannot be ended right now; keep the credentials and retry";
 /// Maximum body size: room for a token, a type hint, client credentials, and a DPoP proof with its URL.
 const BODY_BYTES_MAX: usize = 4 * TOKEN_BYTES_MAX + 2 * PROOF_BYTES_MAX;
 
@@ -84,9 +85,8 @@ fn no_token() -> Response {
     bad_request("invalid_request", "exactly one `token` parameter is required")
 }
 
-fn unavailable() -> Response {
+fn unavailable(description: &str) -> Response {
     // OAuth clients parse the body whatever the status is.
-    let description = "the session cannot be checked or ended right now; keep the credentials and retry";
     let body = json!({ "error": "temporarily_unavailable", "error_description": description });
     (StatusCode::SERVICE_UNAVAILABLE, JSON, [(header::RETRY_AFTER, "1")], body.to_string()).into_response()
 }
@@ -105,7 +105,7 @@ async fn introspect(State(state): State<OauthState>, form: Bytes) -> Response {
     } else {
         Outcome::of(&state.checker, Some(&request))
     };
-    let Some(mut body) = introspection(&outcome) else { return unavailable() };
+    let Some(mut body) = introspection(&outcome) else { return unavailable(&outcome.text(scheme).advice) };
     // Callers that know DPoP refuse a bearer token if they see `cnf`, so it is not sent unasked.
     if (state.has_cnf || scheme == Scheme::Dpop)
         && matches!(outcome, Outcome::Checked(Verdict::Valid(_)))
@@ -155,7 +155,7 @@ fn refuse_without_key(checker: &Checker, parts: &Parts, token: &str) -> Option<R
             Some(bad_request("invalid_dpop_proof", "the token is bound to another key; sign with the device key"))
         }
         (Ok(_), None) => Some(StatusCode::OK.into_response()),
-        (Err(dpop::Error::Overloaded), _) => Some(unavailable()),
+        (Err(dpop::Error::Overloaded), _) => Some(unavailable(CANNOT_END)),
         (Err(error), _) => {
             let code = if error.needs_nonce() { "use_dpop_nonce" } else { "invalid_dpop_proof" };
             let nonce = checker.verifier.nonce().map(|nonce| [(NONCE_HEADER, nonce)]);
@@ -176,13 +176,16 @@ async fn unlink(nodes: &Client, token: &str) -> Response {
         }
         Err(error) => {
             tracing::info!(%error, "token revocation failed");
-            unavailable()
+            unavailable(CANNOT_END)
         }
     }
 }
 
 /// Returns the introspection response, or `None` if the verdict is undetermined.
 fn introspection(outcome: &Outcome) -> Option<Value> {
+    if matches!(outcome, Outcome::Undetermined(_)) {
+        return None;
+    }
     if matches!(outcome, Outcome::BelowFloor) {
         return Some(json!({ "active": false }));
     }

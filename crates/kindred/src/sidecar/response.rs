@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use http::StatusCode;
 use kindred_client::Verdict;
 use kindred_client::dpop::{self, ALGORITHMS, NONCE_HEADER, Request, Scheme};
-use kindred_wire::token::{TokenError, subject};
+use kindred_wire::token::{TokenError, account_generation, subject};
 use serde_json::json;
 
 use super::dpop::Checker;
@@ -15,8 +15,7 @@ use super::metrics;
 
 /// Bearer token challenge (RFC 6750 §3).
 const BEARER_CHALLENGE: &str = "Bearer realm=\"kindred\"";
-/// The verdict that stands in for a proof that cannot be checked because the replay cache is full.
-const OVERLOADED: Verdict = Verdict::Undetermined { retry_after_ms: 1_000 };
+pub(super) const RETRY_AFTER_MS: u64 = 1_000;
 
 pub(super) struct AuthResponse {
     pub(super) code: StatusCode,
@@ -34,22 +33,33 @@ pub(super) enum Outcome {
     Checked(Verdict),
     /// The token is stale because of a token floor.
     BelowFloor,
+    /// With its cause.
+    Undetermined(String),
 }
 
 impl Outcome {
     /// Checks a request, which is `None` if it has no token.
     pub(super) fn of(checker: &Checker, request: Option<&Request<'_>>) -> Self {
-        let Some(request) = request else { return Self::NoToken };
+        Self::with_proof_id(checker, request).0
+    }
+
+    /// Like [`Self::of`], and also returns the id of a proof that was accepted.
+    pub(super) fn with_proof_id(checker: &Checker, request: Option<&Request<'_>>) -> (Self, Option<String>) {
+        let Some(request) = request else { return (Self::NoToken, None) };
         match checker.check(request) {
-            Ok(verdict) => Self::of_token(checker, request.token, verdict),
-            Err(dpop::Error::Overloaded) => Self::Checked(OVERLOADED),
-            Err(error) => Self::Refused(error, checker.verifier.explain(request, error)),
+            Ok((verdict, proof_id)) => (Self::of_token(checker, request.token, verdict), proof_id),
+            Err(dpop::Error::Overloaded) => (Self::Undetermined("the DPoP replay cache is full".to_owned()), None),
+            Err(error) => (Self::Refused(error, checker.verifier.explain(request, error)), None),
         }
     }
 
     pub(super) fn of_token(checker: &Checker, token: &str, verdict: Verdict) -> Self {
         match verdict {
             Verdict::Stale(TokenError::Expired) if checker.gateway.is_below_floor(token) => Self::BelowFloor,
+            Verdict::Undetermined { .. } => match checker.gateway.missing_region(token) {
+                Some(region) => Self::Undetermined(format!("the revocations of region {region} are missing")),
+                None => Self::Checked(verdict),
+            },
             other => Self::Checked(other),
         }
     }
@@ -64,6 +74,10 @@ impl Outcome {
             (Self::BelowFloor, _) => {
                 let advice = "the token is from before a lock or a restore; the device must renew it".into();
                 VerdictText { verdict: "STALE", reason: "TOKEN_EPOCH", advice }
+            }
+            (Self::Undetermined(cause), _) => {
+                let advice = format!("{cause}; keep the credentials and retry");
+                VerdictText { verdict: "UNDETERMINED", reason: "", advice: advice.into() }
             }
             (Self::NoToken, Scheme::Bearer) => no_token("send a token: Authorization: Bearer TOKEN"),
             (Self::NoToken, Scheme::Dpop) => {
@@ -88,14 +102,23 @@ impl Outcome {
                     self.text(scheme).advice
                 ))
             }
-            Self::Checked(Verdict::Valid(_) | Verdict::Suspended { .. } | Verdict::Undetermined { .. }) => None,
+            Self::Undetermined(_)
+            | Self::Checked(Verdict::Valid(_) | Verdict::Suspended { .. } | Verdict::Undetermined { .. }) => None,
         }
     }
 }
 
 /// Checks an HTTP request, which is `None` if it has no token.
 pub(super) fn authorize(checker: &Checker, request: Option<&Request<'_>>) -> AuthResponse {
-    let mut response = from_outcome(&Outcome::of(checker, request), checker.scheme(request));
+    let (outcome, proof_id) = Outcome::with_proof_id(checker, request);
+    let mut response = from_outcome(&outcome, checker.scheme(request));
+    if let Some(request) = request.filter(|_| response.code == StatusCode::OK) {
+        // Both are always set, so that they replace any that the client has sent.
+        let generation = account_generation(request.token).map(|number| number.to_string());
+        for (name, value) in [("x-kindred-generation", generation), ("x-kindred-proof", proof_id)] {
+            response.headers.push((name, value.unwrap_or_else(|| "none".to_owned())));
+        }
+    }
     response.headers.extend(checker.nonce(request).map(|nonce| (NONCE_HEADER, nonce)));
     response
 }
@@ -140,6 +163,10 @@ impl VerdictText {
 fn from_outcome(outcome: &Outcome, scheme: Scheme) -> AuthResponse {
     let text = outcome.text(scheme);
     metrics::record_check(text.verdict);
+    let unavailable = |retry_after_ms: u64| {
+        deny(StatusCode::SERVICE_UNAVAILABLE, &text)
+            .with_header("retry-after", retry_after_ms.div_ceil(1_000).to_string())
+    };
     let mut response = match outcome {
         Outcome::Checked(Verdict::Valid(session)) => AuthResponse {
             code: StatusCode::OK,
@@ -151,10 +178,8 @@ fn from_outcome(outcome: &Outcome, scheme: Scheme) -> AuthResponse {
             body: String::new(),
         },
         Outcome::Checked(Verdict::Suspended { .. }) => deny(StatusCode::FORBIDDEN, &text),
-        Outcome::Checked(Verdict::Undetermined { retry_after_ms }) => {
-            let response = deny(StatusCode::SERVICE_UNAVAILABLE, &text);
-            response.with_header("retry-after", retry_after_ms.div_ceil(1_000).to_string())
-        }
+        Outcome::Checked(Verdict::Undetermined { retry_after_ms }) => unavailable(*retry_after_ms),
+        Outcome::Undetermined(_) => unavailable(RETRY_AFTER_MS),
         Outcome::Checked(Verdict::SignedOut(_) | Verdict::Stale(_) | Verdict::Malformed(_))
         | Outcome::NoToken
         | Outcome::BelowFloor

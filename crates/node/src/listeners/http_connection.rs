@@ -12,8 +12,9 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use axum::Router;
+use axum::response::IntoResponse as _;
 use http::header::CONNECTION;
-use http::{HeaderValue, Request};
+use http::{HeaderMap, HeaderValue, Request, StatusCode};
 use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
 use kindred_http::{Connection, Ending, Handler};
 use kindred_wire::net::Stream;
@@ -30,7 +31,9 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long input is discarded after the last response.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
-const HEADER_BYTES_MAX: usize = 16 * 1024;
+/// A proxy may pass on all of a browser's headers, with its cookies. Envoy allows 60 KiB in 100 headers.
+const HEADER_BYTES_MAX: usize = 64 * 1024;
+const HEADERS_MAX: usize = 256;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
@@ -83,7 +86,8 @@ pub(super) async fn serve(stream: Stream, router: Router, activity: Activity, ag
     let handler = Handler::new(move |request| respond(router.clone(), request, handling.clone(), expiry));
     let stream = Arc::new(Mutex::new(stream));
     let io = Box::new(TrackedStream { stream: stream.clone(), activity: activity.clone() });
-    let connection = Connection::http1(&kindred_http::http1(HEADER_BYTES_MAX), io, handler);
+    // hyper's own refusal has no text, so its limit is above the one that `respond` explains.
+    let connection = Connection::http1(kindred_http::http1(2 * HEADER_BYTES_MAX).max_headers(HEADERS_MAX), io, handler);
     let mut timer = pin!(sleep_until(activity.deadline()));
     let ending = pin!(std::future::poll_fn(|cx| {
         // The phase changes only while the connection is polled.
@@ -111,13 +115,25 @@ async fn respond(
 ) -> Result<axum::response::Response, std::convert::Infallible> {
     activity.enter(Phase::Handling);
     let is_read = Arc::new(AtomicBool::new(request.body().is_end_stream()));
-    let mut response = router.oneshot(request.map(|body| TrackedBody { body, is_read: is_read.clone() })).await?;
+    let mut response = match explain_large_headers(request.headers()) {
+        Some(text) => (StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, text).into_response(),
+        None => router.oneshot(request.map(|body| TrackedBody { body, is_read: is_read.clone() })).await?,
+    };
     // hyper closes a connection whose request body was not read, but would not announce that.
     if Instant::now() >= expiry || activity.is_closing.load(Ordering::Relaxed) || !is_read.load(Ordering::Relaxed) {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
     activity.enter(Phase::Idle);
     Ok(response)
+}
+
+fn explain_large_headers(headers: &HeaderMap) -> Option<String> {
+    let bytes: usize = headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
+    if bytes <= HEADER_BYTES_MAX {
+        return None;
+    }
+    let (largest, _) = headers.iter().max_by_key(|(_, value)| value.len())?;
+    Some(format!("the headers have {bytes} bytes, but the limit is {HEADER_BYTES_MAX}; the largest is `{largest}`\n"))
 }
 
 /// A request body that records whether it was read to its end.

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 from ..errors import ConfigurationError
 from . import jose
-from .verdict import bad_proof
+from .verdict import bad_proof, early_nonce
 
 NONCE_TTL_MS = 5 * 60_000
 CLOCK_SKEW_MS_MAX = 5_000
@@ -43,7 +43,9 @@ def verify_nonce(nonce: str, keys: Iterable[bytes], now_ms: int) -> int:
     if not any(hmac.compare_digest(raw[16:], _tag(key, raw[:16])) for key in keys):
         raise bad_proof("DPOP_NONCE_UNKNOWN")
     issued_ms = int.from_bytes(raw[8:16], signed=True)
-    if not -CLOCK_SKEW_MS_MAX <= now_ms - issued_ms <= NONCE_TTL_MS:
+    if issued_ms - now_ms > CLOCK_SKEW_MS_MAX:
+        raise early_nonce((issued_ms - now_ms) // 1000)
+    if now_ms - issued_ms > NONCE_TTL_MS:
         raise bad_proof("DPOP_NONCE_STALE")
     return issued_ms
 

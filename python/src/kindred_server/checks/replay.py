@@ -42,7 +42,7 @@ class ReplayCache:
         if len(self._ids) >= self._capacity:
             self._drop_oldest_before(now_ms - LIFETIME_MS_MIN)
         if len(self._ids) >= self._capacity:
-            raise undetermined()
+            raise undetermined("the DPoP replay cache is full")
         self._ids.add(proof_id)
         heapq.heappush(self._oldest_first, (issued_ms, proof_id))
 

@@ -106,7 +106,7 @@ class State:
             raise refusal
         complete_ms = self._region_complete_ms.get(claims.region, self._complete_ms)
         if complete_ms == -inf:
-            raise undetermined()
+            raise undetermined(f"the revocations of region {claims.region} are missing")
         # A token is stale only if it had expired while its home shard could still renew it. That shard is unknown here,
         # so the least current one counts.
         synced_ms = max(complete_ms, now_ms - FAIL_STATIC_MS) + self._wall_offset_ms

@@ -109,5 +109,10 @@ def suspended() -> Refusal:
     return Refusal("SUSPENDED", "", "the session is suspended; keep the credentials")
 
 
-def undetermined() -> Refusal:
-    return Refusal("UNDETERMINED", "", "the session cannot be checked right now; keep the credentials and retry")
+def early_nonce(ahead_s: int) -> Refusal:
+    advice = f"the DPoP nonce is from a clock that is {ahead_s} s ahead; synchronize the servers' clocks"
+    return Refusal("PROOF_INVALID", "DPOP_NONCE_STALE", advice)
+
+
+def undetermined(cause: str = "the session cannot be checked right now") -> Refusal:
+    return Refusal("UNDETERMINED", "", f"{cause}; keep the credentials and retry")

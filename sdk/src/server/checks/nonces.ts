@@ -4,7 +4,7 @@
 import { createHash, createHmac, randomBytes, timingSafeEqual } from 'node:crypto';
 import { NONCE_SKEW_MS_MAX, NONCE_TTL_MS } from '../limits.js';
 import { decode } from './jws.js';
-import { badProof, type Refusal } from './verdict.js';
+import { badProof, earlyNonce, type Refusal } from './verdict.js';
 
 const ISSUER = randomBytes(8);
 const BODY_BYTES = 16;
@@ -25,7 +25,8 @@ export function verifyNonce(nonce: string, secrets: Uint8Array[], nowMs: number)
   if (!isGenuine) return badProof('DPOP_NONCE_UNKNOWN');
   const issuedMs = Number(body.readBigInt64BE(ISSUER.length));
   const ageMs = nowMs - issuedMs;
-  return ageMs >= -NONCE_SKEW_MS_MAX && ageMs <= NONCE_TTL_MS ? { issuedMs } : badProof('DPOP_NONCE_STALE');
+  if (ageMs < -NONCE_SKEW_MS_MAX) return earlyNonce(Math.floor(-ageMs / 1_000));
+  return ageMs <= NONCE_TTL_MS ? { issuedMs } : badProof('DPOP_NONCE_STALE');
 }
 
 function tag(secret: Uint8Array, body: Buffer): Buffer {

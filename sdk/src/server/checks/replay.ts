@@ -5,7 +5,7 @@
 import { createHash } from 'node:crypto';
 import { NONCE_TTL_MS, NONCE_TTL_MS_MIN } from '../limits.js';
 import type { Proof } from './proof.js';
-import { badProof, type Refusal, UNDETERMINED } from './verdict.js';
+import { badProof, type Refusal, undetermined } from './verdict.js';
 
 /** Expired proofs dropped per use: enough to shrink after a burst, and few enough that no request pays for it all. */
 const EXPIRY_BATCH = 8;
@@ -35,7 +35,7 @@ export class ReplayCache {
     if (this.#issuedMs.has(id)) return badProof('DPOP_REPLAYED');
     if (issuedMs < this.#floorMs) return badProof('DPOP_NONCE_STALE');
     if (this.#issuedMs.size >= this.#capacity) this.#dropFirstBefore(nowMs - NONCE_TTL_MS_MIN);
-    if (this.#issuedMs.size >= this.#capacity) return UNDETERMINED;
+    if (this.#issuedMs.size >= this.#capacity) return undetermined('the DPoP replay cache is full');
     this.#queue[(this.#head + this.#issuedMs.size) % this.#capacity] = id;
     this.#issuedMs.set(id, issuedMs);
     return undefined;

@@ -6,7 +6,16 @@ import type { Clock } from './clock.js';
 import { NonceSource } from './nonce-source.js';
 import { TokenFloors } from './token-floors.js';
 import { type KeySet, verifyToken } from './token.js';
-import { badToken, isRefusal, type Outcome, type Refusal, signedOut, SUSPENDED, UNDETERMINED } from './verdict.js';
+import {
+  badToken,
+  isRefusal,
+  type Outcome,
+  type Refusal,
+  signedOut,
+  SUSPENDED,
+  UNDETERMINED,
+  undetermined,
+} from './verdict.js';
 
 /** How often expired revocations and suspensions are removed. */
 const SWEEP_INTERVAL_MS = 600_000;
@@ -62,7 +71,7 @@ export class SessionState {
     const refusal = this.refusalOf(token.session.id) ?? this.floors.check(token);
     if (refusal) return refusal;
     const completeMs = this.#regionCompleteMs.get(token.region) ?? this.#completeMs;
-    if (completeMs === -Infinity) return UNDETERMINED;
+    if (completeMs === -Infinity) return undetermined(`the revocations of region ${token.region} are missing`);
     // A token is stale only if it had expired while its home shard could still renew it.
     const syncedMs = Math.max(completeMs, this.#clock.monotonicMs() - FAIL_STATIC_MS) + this.#wallOffsetMs;
     const isExpired = syncedMs >= (token.expiresS + EXPIRY_LEEWAY_S) * 1_000;

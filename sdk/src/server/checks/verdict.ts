@@ -82,6 +82,15 @@ export function badToken(reason: keyof typeof TOKEN_ADVICE): Refusal {
   return { verdict: isStale ? 'STALE' : 'MALFORMED', reason, advice: TOKEN_ADVICE[reason] };
 }
 
+export function undetermined(cause: string): Refusal {
+  return { ...UNDETERMINED, advice: `${cause}; keep the credentials and retry` };
+}
+
+export function earlyNonce(aheadS: number): Refusal {
+  const advice = `the DPoP nonce is from a clock that is ${aheadS} s ahead; synchronize the servers' clocks`;
+  return { ...badProof('DPOP_NONCE_STALE'), advice };
+}
+
 export function badProof(reason: keyof typeof PROOF_ADVICE): Refusal {
   return { verdict: 'PROOF_INVALID', reason, advice: PROOF_ADVICE[reason] };
 }

@@ -19,7 +19,7 @@ use crate::support::wait_for;
 
 const URL: &str = "https://chat.example/inbox";
 /// How a proxy reports a `POST` to [`URL`].
-const FORWARDED: &str = "x-forwarded-method: POST\r\nx-forwarded-proto: https\r\nx-forwarded-host: chat.example\r\n\
+pub const FORWARDED: &str = "x-forwarded-method: POST\r\nx-forwarded-proto: https\r\nx-forwarded-host: chat.example\r\n\
                          x-forwarded-uri: /inbox?page=2\r\n";
 
 /// A token, and the key that is presented with it.
@@ -44,7 +44,7 @@ pub fn header<'a>(head: &'a str, name: &str) -> Option<&'a str> {
 }
 
 /// Sends an HTTP check. Returns the reason or, without one, the verdict.
-async fn check(sidecar: &Sidecar, headers: &str) -> String {
+pub async fn check(sidecar: &Sidecar, headers: &str) -> String {
     let (head, body) = send_request(&sidecar.checks, "GET /check", &format!("{FORWARDED}{headers}")).await.unwrap();
     let outcome = header(&head, "x-kindred-reason").or(header(&head, "x-kindred-verdict")).unwrap();
     if outcome.starts_with("DPOP_") {
@@ -60,7 +60,7 @@ async fn nonce(sidecar: &Sidecar) -> String {
 }
 
 /// Signs a request with a nonce from `issuer`.
-async fn signed(holder: &Holder, issuer: &Sidecar) -> String {
+pub async fn signed(holder: &Holder, issuer: &Sidecar) -> String {
     holder.headers("POST", URL, Some(&nonce(issuer).await))
 }
 

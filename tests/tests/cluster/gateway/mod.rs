@@ -2,6 +2,7 @@ mod dpop;
 mod envoy;
 mod lost_access;
 mod nginx;
+mod replicas;
 mod revocations;
 pub mod sidecar;
 mod tokens;

@@ -9,43 +9,58 @@ use kindred_wire::pb::edge::v1::TokenFloor;
 use kindred_wire::token::auth_epoch;
 use parking_lot::RwLock;
 
-/// Times are on the gateway's monotonic clock.
+/// The lowest epoch to accept for each account, and when that ends, on the gateway's monotonic clock.
+type Floors = BTreeMap<AccountId, (u64, i64)>;
+
 #[derive(Default)]
 pub(crate) struct TokenFloors {
-    /// The lowest epoch to accept, and when that ends.
-    accounts: RwLock<BTreeMap<AccountId, (u64, i64)>>,
-    /// Spares most gateways the lock.
-    has_any: AtomicBool,
+    of_restores: RwLock<Floors>,
+    /// Also kept while they are not enforced, because the next process with this state file may enforce them.
+    of_locks: RwLock<Floors>,
+    enforces_locks: AtomicBool,
+    /// Lets checks skip the lock while `of_restores` is empty.
+    has_restores: AtomicBool,
 }
 
 impl TokenFloors {
+    pub(crate) fn enforce_locks(&self) {
+        self.enforces_locks.store(true, Ordering::Release);
+    }
+
     pub(crate) fn raise(&self, floor: &TokenFloor, now_ms: i64) {
         let Some(account) = AccountId::new(&floor.account) else { return };
-        let mut accounts = self.accounts.write();
-        let (epoch, until_ms) = accounts.entry(account).or_default();
+        let mut floors = if floor.lock { self.of_locks.write() } else { self.of_restores.write() };
+        let (epoch, until_ms) = floors.entry(account).or_default();
         *epoch = floor.auth_epoch.max(*epoch);
         *until_ms = now_ms.saturating_add_unsigned(floor.keep_ms).max(*until_ms);
-        self.has_any.store(true, Ordering::Release);
+        self.has_restores.fetch_or(!floor.lock, Ordering::AcqRel);
     }
 
     pub(crate) fn denies(&self, account: &AccountId, token: &str) -> bool {
-        self.has_any.load(Ordering::Acquire)
-            && self.accounts.read().get(account).is_some_and(|(epoch, _)| auth_epoch(token).unwrap_or(0) < *epoch)
+        let is_below = |floors: &RwLock<Floors>| {
+            floors.read().get(account).is_some_and(|(epoch, _)| auth_epoch(token).unwrap_or(0) < *epoch)
+        };
+        (self.has_restores.load(Ordering::Acquire) && is_below(&self.of_restores))
+            || (self.enforces_locks.load(Ordering::Acquire) && is_below(&self.of_locks))
     }
 
     pub(crate) fn expire(&self, now_ms: i64) {
-        let mut accounts = self.accounts.write();
-        accounts.retain(|_, (_, until_ms)| *until_ms > now_ms);
-        self.has_any.store(!accounts.is_empty(), Ordering::Release);
+        self.of_locks.write().retain(|_, (_, until_ms)| *until_ms > now_ms);
+        let mut of_restores = self.of_restores.write();
+        of_restores.retain(|_, (_, until_ms)| *until_ms > now_ms);
+        self.has_restores.store(!of_restores.is_empty(), Ordering::Release);
     }
 
     pub(crate) fn export(&self, now_ms: i64) -> Vec<TokenFloor> {
-        let floor = |(account, &(auth_epoch, until_ms)): (&AccountId, &(u64, i64))| TokenFloor {
-            account: raw(account.as_bytes()),
-            auth_epoch,
-            keep_ms: u64::try_from(until_ms - now_ms).unwrap_or(0),
-            ..TokenFloor::default()
-        };
-        self.accounts.read().iter().map(floor).collect()
+        let mut exported = Vec::new();
+        for (floors, lock) in [(&self.of_restores, false), (&self.of_locks, true)] {
+            exported.extend(floors.read().iter().map(|(account, &(auth_epoch, until_ms))| TokenFloor {
+                account: raw(account.as_bytes()),
+                auth_epoch,
+                keep_ms: u64::try_from(until_ms - now_ms).unwrap_or(0),
+                lock,
+            }));
+        }
+        exported
     }
 }

@@ -31,9 +31,8 @@ const TLS_REFUSALS: [&str; 8] = [
 
 pub(super) struct StrictRules {
     pauses: Arc<Pauses>,
-    enforces_locks: bool,
     nodes: usize,
-    /// The latest pause that the stream is newer than.
+    /// The end of the last pause after which the feed was reopened.
     resumed_ms: Option<i64>,
     /// Failures since the last contact or pause, and the latest refusal among them.
     failures: usize,
@@ -42,8 +41,8 @@ pub(super) struct StrictRules {
 }
 
 impl StrictRules {
-    pub(super) fn new(pauses: Arc<Pauses>, enforces_locks: bool, nodes: usize) -> Self {
-        Self { pauses, enforces_locks, nodes, resumed_ms: None, failures: 0, refusal: None, last_snapshot_ms: None }
+    pub(super) fn new(pauses: Arc<Pauses>, nodes: usize) -> Self {
+        Self { pauses, nodes, resumed_ms: None, failures: 0, refusal: None, last_snapshot_ms: None }
     }
 
     /// Sees each event, or `None` for a failure, before the state does. Returns the event if it should be applied.
@@ -55,8 +54,11 @@ impl StrictRules {
     ) -> Option<FeedEvent> {
         let now_ms = state.now_ms();
         let details = feed.details.get_or_insert_default();
-        for floor in details.floors.drain(..).filter(|floor| self.enforces_locks || !floor.lock) {
+        for floor in details.floors.drain(..) {
             state.floors.raise(&floor, now_ms);
+        }
+        if let Some(secrets) = details.nonce_secrets.take() {
+            state.nonce_secrets.store(secrets.into());
         }
         let resumed_ms = self.pauses.detect(state);
         if std::mem::replace(&mut self.resumed_ms, resumed_ms) != resumed_ms {
@@ -66,10 +68,12 @@ impl StrictRules {
             return event.filter(|event| !matches!(event, FeedEvent::Alive { .. }));
         }
         match &event {
-            None => self.on_failure(feed.last_error()?, state),
+            None => self.on_failure(feed.failed_address(), feed.last_error()?, state),
             Some(FeedEvent::Snapshot { .. }) => self.last_snapshot_ms = Some(now_ms),
             Some(FeedEvent::Alive { .. }) => {
-                self.failures = 0;
+                if std::mem::take(&mut self.failures) > self.nodes {
+                    tracing::info!("getting revocations again");
+                }
                 self.refusal = None;
                 state.limit_trust(i64::MAX);
                 if details.wall_ms > 0 {
@@ -85,18 +89,23 @@ impl StrictRules {
     }
 
     /// Once every node has failed, decides between an outage and a refusal.
-    fn on_failure(&mut self, status: &Status, state: &GatewayState) {
+    fn on_failure(&mut self, node: &str, status: &Status, state: &GatewayState) {
         let text = format!("{status:?}");
         let tls = TLS_REFUSALS.into_iter().find(|name| text.contains(name));
         if let Some(cause) = tls.or((Reason::of(status) == Some(Reason::CallerNotAllowed)).then(|| status.message()))
             && self.refusal.replace(cause.to_owned()).is_none()
         {
             tracing::warn!(
+                node,
                 cause,
                 "a node and this gateway do not trust each other; check the certificate, CA and role"
             );
         }
         self.failures += 1;
+        // Streams also end in normal operation, so only each node's second failure in a row is logged.
+        if self.failures.div_ceil(self.nodes) == 2 {
+            tracing::warn!(node, cause = status.message(), "cannot get revocations; check the node and its address");
+        }
         if self.failures >= self.nodes {
             if self.refusal.is_some() {
                 state.limit_trust(if self.resumed_ms >= Some(state.sync_ms().1) { 0 } else { REFUSED_TRUST_MS });

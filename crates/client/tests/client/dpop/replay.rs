@@ -49,6 +49,15 @@ fn nonce_replaces_the_device_clock() {
 }
 
 #[test]
+fn nonce_from_the_future_is_explained_by_the_offset() {
+    let clock = TestClock::at(START_MS);
+    let proof = sign(&clock, TestClock::at(START_MS + 9_000).verifier(shared()).nonce().as_deref());
+    let verifier = clock.verifier(shared());
+    let explanation = verifier.explain(&super::request(&proof), present(&verifier, &proof).unwrap_err());
+    assert!(explanation.contains("9 s ahead"), "{explanation}");
+}
+
+#[test]
 fn altered_nonces_are_refused() {
     let clock = TestClock::at(START_MS);
     let verifier = clock.verifier(Options::default());

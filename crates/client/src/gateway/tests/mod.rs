@@ -1,5 +1,7 @@
 //! Tests each rule in `docs/reference/tokens.md` with controlled clocks, keys and feed events.
 
+mod strict;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
@@ -570,32 +572,4 @@ async fn reconnect_burst_is_queued() {
     let mut connects: Vec<_> = (0..1_000).map(|_| Box::pin(gateway.connect(&token, 0))).collect();
     let rejected = connects.iter_mut().filter_map(|connect| connect.as_mut().now_or_never()).count();
     assert_eq!(rejected, 0);
-}
-
-#[test]
-fn complete_region_is_served_while_another_is_down() {
-    let f = Fixture::empty(0);
-    f.receive_keys(1, &[("eu", 1), ("us", 2)]);
-    f.receive_with_shards(&[SHARD, 200], alive(SHARD, 0));
-    f.assert_verdict(&token(1), "Undetermined");
-    f.state.update_revocations(|revoked, _| revoked.regions = [(SHARD, "eu".into()), (200, "us".into())].into());
-    let abroad = signed(&Claims { region: "us".into(), ..claims(2) }, ISSUER, 2);
-    f.assert_verdict(&token(1), "Valid");
-    f.assert_verdict(&abroad, "Undetermined");
-    f.receive_with_shards(&[SHARD, 200], alive(200, 0));
-    f.assert_verdict(&abroad, "Valid");
-}
-
-#[test]
-fn checks_wait_after_a_pause_for_a_later_heartbeat_or_the_limit() {
-    let f = Fixture::new();
-    let pauses = super::Pauses::new(&f.state);
-    let is_held_after = |ms| {
-        f.advance(ms);
-        pauses.is_catching_up(&f.state)
-    };
-    assert_eq!([500, 3_000, 500].map(is_held_after), [false, true, true]);
-    f.heartbeat();
-    assert_eq!([0, 3_000].map(is_held_after), [false, true]);
-    assert_eq!((0..20).take_while(|_| is_held_after(1_000)).count(), 9);
 }

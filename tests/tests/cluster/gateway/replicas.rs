@@ -1,0 +1,80 @@
+//! Several sidecars in front of one API.
+
+use std::io::{BufRead as _, BufReader};
+use std::process::Stdio;
+
+use kindred_tests::http::send_request;
+use kindred_tests::{kindred, run_test};
+
+use super::dpop::{FORWARDED, Holder, check, header, signed};
+use super::sidecar::Sidecar;
+use super::sidecar::plain::checks_client::ChecksClient;
+use super::sidecar::plain::{RecheckRequest, Verdict};
+use crate::public_gateway::site::Site;
+use crate::support::{KillOnDrop, wait_for};
+
+async fn start(site: &Site) -> Sidecar {
+    let tls = site.path("tls");
+    let sidecar =
+        Sidecar::spawn(&["--address", &site.node.gateway, "--tls", tls.to_str().unwrap(), "--share-dpop-nonces"]);
+    sidecar.wait_ready().await;
+    sidecar
+}
+
+async fn send(sidecar: &Sidecar, headers: &str) -> (String, String) {
+    send_request(&sidecar.checks, "GET /", &format!("{FORWARDED}{headers}")).await.unwrap()
+}
+
+async fn proof_id(sidecar: &Sidecar, headers: &str) -> String {
+    let (head, _) = send(sidecar, headers).await;
+    assert_eq!(header(&head, "x-kindred-generation"), Some("0"), "{head}");
+    header(&head, "x-kindred-proof").unwrap().to_owned()
+}
+
+#[tokio::test]
+async fn sidecars_share_nonces_through_a_rotation_name_replays_and_end_streams() {
+    run_test(async {
+        let site = Site::start().await;
+        let mut phone = site.register("ann").await;
+        let laptop = site.link(&mut phone).await;
+        let owner = Holder { device: laptop.device.clone(), token: site.token(&laptop).await };
+        let old = start(&site).await;
+        let request = signed(&owner, &old).await;
+        site.ctl("keys rotate");
+        let new = start(&site).await;
+        let id = proof_id(&new, &request).await;
+        assert_eq!(proof_id(&old, &request).await, id);
+        assert_ne!(proof_id(&old, &signed(&owner, &new).await).await, id);
+
+        let with_cookie = async |bytes| format!("{}cookie: {}\r\n", signed(&owner, &new).await, "c".repeat(bytes));
+        assert_eq!(check(&new, &with_cookie(60_000).await).await, "VALID");
+        let (head, body) = send(&new, &with_cookie(70_000).await).await;
+        assert!(head.starts_with("HTTP/1.1 431") && body.contains("65536; the largest is `cookie`"), "{head}{body}");
+
+        let request = RecheckRequest { tokens: vec![site.token(&phone).await, owner.token.clone()] };
+        let recheck = async || ChecksClient::new(new.channel()).recheck(request.clone()).await.unwrap().into_inner();
+        assert_eq!(recheck().await.refusals.len(), 0);
+        site.ctl(&format!("account ann unlink {}", laptop.session));
+        let arrived = async || Some(recheck().await.refusals).filter(|it| !it.is_empty()).ok_or("none".to_owned());
+        let refusals = wait_for("a refusal", arrived).await;
+        let refusals: Vec<_> = refusals.iter().map(|(index, it)| (*index, it.verdict())).collect();
+        assert_eq!(refusals, [(1, Verdict::SignedOut)]);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_sidecar_logs_the_node_that_it_cannot_reach() {
+    run_test(async {
+        let mut site = Site::start().await;
+        site.node.kill();
+        let mut edge = kindred().unwrap();
+        edge.args(["edge", "--listen", "127.0.0.1:0", "--address", &site.node.gateway, "--tls"]).arg(site.path("tls"));
+        let mut edge = KillOnDrop(edge.stderr(Stdio::piped()).spawn().unwrap());
+        let mut log = BufReader::new(edge.0.stderr.take().unwrap()).lines().map(Result::unwrap);
+        let line = tokio::task::spawn_blocking(move || log.find(|line| line.contains("cannot get revocations")));
+        let line = line.await.unwrap().unwrap();
+        assert!(line.contains(&site.node.gateway) && line.contains("refused"), "{line}");
+    })
+    .await;
+}
