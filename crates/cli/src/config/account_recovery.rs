@@ -14,8 +14,9 @@ use crate::duration;
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct AccountRecovery {
-    /// How long devices can object before a lost primary is replaced; 1s to 30d, `0s` to trust the login alone, or
-    /// `off` to disable account recovery.
+    /// How long the account's devices can object before a new phone replaces the primary, from 1s to 30d. A longer wait
+    /// gives the owner more time to stop someone who has stolen the login, but also delays an owner who has lost the
+    /// phone. `0s` trusts the login alone, and `off` disables account recovery.
     pub wait: String,
 }
 

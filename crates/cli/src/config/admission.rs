@@ -14,25 +14,31 @@ const OPEN_TICKETS_MAX: u64 = 10_000_000;
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Admission {
-    /// `false` turns off admission control, including the incident throttle.
+    /// Whether admission control is on. `false` turns off every limit in this section, the queues that protect an
+    /// overloaded node, and the throttle on new tickets during an incident. To lift one rate limit, set it to 0
+    /// instead.
     pub enabled: bool,
-    /// Scans and typed codes by one account's devices.
+    /// How many QR codes and typed codes the devices of one account may submit per minute. Raise it if one account
+    /// links many devices at once.
     #[serde(deserialize_with = "integer")]
     pub account_per_minute: u64,
-    /// Tickets opened by one device key.
+    /// How many tickets one device key may open per minute. It stops a companion that retries in a loop.
     #[serde(deserialize_with = "integer")]
     pub device_per_minute: u64,
-    /// Tickets opened from one IPv4 /24 or IPv6 /56, as the gateway reports it. Raise it if many users share a NAT.
+    /// How many tickets may be opened per minute from one IPv4 /24 or IPv6 /56 network. It applies only if the gateway
+    /// reports the client's address. Raise it if many users share a NAT.
     #[serde(deserialize_with = "integer")]
     pub address_per_minute: u64,
-    /// Tickets opened through one certificate name.
+    /// How many tickets may be opened per minute through one gateway. Gateways whose certificates have the same name
+    /// share the allowance, so set it above their combined peak.
     #[serde(deserialize_with = "integer")]
     pub gateway_per_minute: u64,
-    /// Tickets that this node issued and that could still be open; up to 10000000.
+    /// The most tickets that this node has issued and that could still be open, up to 10000000, or 0 for no limit.
+    /// Beyond it, the node refuses new tickets. Raise it if more pages than this show a QR code at once.
     #[serde(deserialize_with = "integer")]
     pub open_tickets_max: u64,
-    /// New pairings wait once commits take this many times as long as without load; 2 to 100. A lower value keeps
-    /// validation faster, but below 16 few pairings may complete during an overload.
+    /// The node queues new pairings once commits take this many times as long as they do without load, from 2 to 100. A
+    /// lower value keeps validation faster during an overload, but below 16 few pairings may complete.
     #[serde(deserialize_with = "integer")]
     pub latency_factor: u64,
 }

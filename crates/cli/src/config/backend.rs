@@ -14,18 +14,26 @@ const CHANGES_MAX: u64 = 1_000_000_000;
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Backend {
-    /// Path of a file with lines `NAME KEY`; required with `listen.backend`.
+    /// The path of the file with the API keys, which `listen.backend` requires. Each line is `NAME KEY`: a name for the
+    /// caller, and a key of 32 to 256 characters, as from `openssl rand -hex 32`. The node reloads the file when it
+    /// changes.
     pub keys: Option<PathBuf>,
-    /// PEM file with the listener's certificate and intermediates. Defaults to the node's own.
+    /// The path of a PEM file with the backend API's certificate, followed by any intermediates. Set it, together with
+    /// `backend.key`, if your backend cannot verify the node's own certificate. Without it, the API uses the node's
+    /// certificate, or no TLS if `tls.mode` is `plaintext`.
     pub certificate: Option<PathBuf>,
-    /// PEM file with its private key.
+    /// The path of a PEM file with the private key of `backend.certificate`.
     pub key: Option<PathBuf>,
-    /// Turns TLS off for this listener, so that API keys travel unencrypted.
+    /// Whether to serve the backend API without TLS. API keys then travel unencrypted, so use it only on loopback or in
+    /// a service mesh that encrypts traffic. It cannot be combined with `backend.certificate`.
     pub plaintext: bool,
-    /// For each name in `backend.keys`, at this node; at least 1.
+    /// How many changes, such as sign-outs and locks, each name in `backend.keys` may make at this node per minute,
+    /// from 1 to 1000000000. It limits the harm of a leaked key or a faulty script. Raise it if your backend's normal
+    /// work gets `RATE_LIMITED`.
     #[serde(deserialize_with = "integer")]
     pub changes_per_minute: u32,
-    /// The same for a day.
+    /// How many changes each name in `backend.keys` may make at this node per day, from 1 to 1000000000. The allowance
+    /// refills evenly, and a restart resets it. Raise it before you change accounts in bulk.
     #[serde(deserialize_with = "integer")]
     pub changes_per_day: u32,
 }

@@ -16,9 +16,12 @@ const NAME_BYTES_MAX: usize = 32;
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Events {
-    /// How long events are kept for streams and webhooks; 1s to 30d, or `off` to record none.
+    /// How long events are kept, from 1s to 30d. Make it longer than any outage of your backend, because a consumer
+    /// that falls further behind gets `events.gap` in place of the expired events. `off` records no events, and cannot
+    /// be combined with webhooks.
     pub retention: String,
-    /// Also record `account.locked` and `account.unlocked`. Set it on every node. It needs cluster version 4.
+    /// Whether the cluster also records `account.locked` and `account.unlocked`. Turn it on if your backend needs to
+    /// react to locks.
     pub locks: bool,
 }
 
@@ -46,15 +49,19 @@ impl Events {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Webhook {
-    /// The `https://` or `http://` URL that receives the events. Give every node the same endpoints, up to 16.
+    /// The `https://` or `http://` URL to which each event is posted. A redirect counts as a failed delivery.
     #[serde(serialize_with = "without_secrets")]
     pub url: String,
-    /// Path of a file with one or more `whsec_…` lines, each of which signs every delivery.
+    /// The path of a file with 1 to 8 signing secrets, one per line, as from `echo whsec_$(openssl rand -base64 32)`. A
+    /// delivery has one signature for each secret, so you can add a new secret before you remove the old one. The node
+    /// reloads the file when it changes.
     pub secret: PathBuf,
-    /// PEM file with the CAs to trust instead of the system's.
+    /// The path of a PEM file with the CAs to trust instead of the system's. Set it if a private CA issued the
+    /// endpoint's certificate. The node reads it only at startup.
     #[serde(default)]
     pub ca: Option<PathBuf>,
-    /// The types of events to send, such as `["session.ended", "recovery.*"]`; all if empty. Gaps are always sent.
+    /// The types of events to send, such as `["session.ended", "recovery.*"]`. An empty list selects all types. The
+    /// endpoint always gets `events.gap`, which reports missing events.
     #[serde(default)]
     pub types: Vec<String>,
 }

@@ -12,40 +12,50 @@ use super::integer;
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Limits {
-    /// On `listen.gateway`; lowered to fit the limit on open files.
+    /// The most connections that `listen.gateway` holds at once. It closes further ones before the handshake. If you
+    /// raise this, also raise the process's limit on open files, or the node lowers the value to fit and warns.
     #[serde(deserialize_with = "integer")]
     pub connections_max: u64,
-    /// On `listen.node`.
+    /// The most connections that `listen.node` holds at once. Only a very large cluster needs more.
     #[serde(deserialize_with = "integer")]
     pub node_connections_max: u64,
-    /// Concurrent calls.
+    /// The most concurrent calls (HTTP/2 streams) on one connection. An open watch or revocation feed counts as a call,
+    /// so raise it if a gateway of your own holds many watches on one connection.
     #[serde(deserialize_with = "integer")]
     pub streams_per_connection_max: u64,
-    /// A call's headers.
+    /// The largest total size of one call's header names and values, in bytes. Raise it if a proxy adds large headers.
     #[serde(deserialize_with = "integer")]
     pub header_bytes_max: u64,
-    /// A public request.
+    /// The largest request message that the public gRPC services accept, in bytes. Raising it does not raise the limits
+    /// of single fields, such as the envelope.
     #[serde(deserialize_with = "integer")]
     pub request_bytes_max: u64,
-    /// For TLS, and again for the HTTP/2 preface.
+    /// How long a new connection may take for the TLS handshake, and then again for the HTTP/2 preface. Raise it if
+    /// connections time out on a slow network.
     #[serde(deserialize_with = "integer")]
     pub handshake_ms: u64,
-    /// Longest deadline of a call or of a stream's start.
+    /// The longest that a call may run, even if its caller sets a later deadline. For a streaming call, it limits only
+    /// the time until the stream starts.
     #[serde(deserialize_with = "integer")]
     pub call_ms: u64,
-    /// Idle time before a ping.
+    /// How long a connection may be idle before the node sends an HTTP/2 ping. Keep it below the idle timeout of any
+    /// load balancer or firewall in front of the node.
     #[serde(deserialize_with = "integer")]
     pub keepalive_interval_ms: u64,
-    /// Wait for its reply.
+    /// How long the node waits for the reply to a keepalive ping before it closes the connection. A lower value detects
+    /// dead clients sooner.
     #[serde(deserialize_with = "integer")]
     pub keepalive_timeout_ms: u64,
-    /// Age (±10%) at which a gateway's connection gets GOAWAY.
+    /// The age (±10%) at which the node asks a client of `listen.gateway` to reconnect, by sending GOAWAY. Lower it if
+    /// clients should present renewed certificates, or reach new nodes behind a load balancer, sooner.
     #[serde(deserialize_with = "integer")]
     pub connection_age_ms: u64,
-    /// The same between nodes.
+    /// The age (±10%) at which the node ends a connection from another node, which then reconnects with its current
+    /// certificate. Lower it if the nodes' certificates are short-lived.
     #[serde(deserialize_with = "integer")]
     pub node_connection_age_ms: u64,
-    /// From GOAWAY to closing.
+    /// How long calls in progress may continue after the node has sent GOAWAY. The node then closes the connection, and
+    /// clients must resume their streams on a new one.
     #[serde(deserialize_with = "integer")]
     pub connection_grace_ms: u64,
 }

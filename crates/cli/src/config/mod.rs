@@ -42,41 +42,76 @@ pub const OFF: &str = "off";
 const SIZE_MIN: u64 = 64 << 10;
 
 /// `kindred config show` lists what this serializes, so no field of any section may be skipped. The first paragraph of
-/// each key's comment is its row in docs/reference/configuration.md.
+/// each section's and key's comment appears in docs/reference/configuration.md.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
+    /// This section names the node, and says where it runs and where it stores its data. It is required.
     pub node: Node,
+    /// These are the addresses on which the node listens, each as `host:port` or `[IPv6]:port`. The defaults accept
+    /// only local connections, so change them for a cluster on several machines.
     #[serde(default)]
     pub listen: Listen,
+    /// This section describes the cluster that the node forms or joins. It is required.
     pub cluster: Cluster,
-    /// The `[tls]` section. It is required, but an `Option` lets [`Config::check`] explain what is missing.
+    /// This section says how `listen.gateway` and `listen.node` encrypt connections and authenticate callers. It is
+    /// required, so that no node runs without TLS by accident.
+    ///
+    /// An `Option` lets [`Config::check`] explain what is missing.
     #[serde(default)]
     pub tls: Option<Tls>,
+    /// These keys set claims of the session tokens that the cluster signs. A node that starts with other values than
+    /// the cluster's stays unready. To change one, run `kindred ctl setting set`, then restart the nodes with the new
+    /// value, one at a time.
     #[serde(default)]
     pub tokens: Tokens,
+    /// This section decides what happens to the id of a deleted account. Give every node the same value.
     #[serde(default)]
     pub accounts: Accounts,
+    /// An account recovery lets an owner who has lost the primary device make a new phone the primary, by logging in to
+    /// your app. Give every node the same value.
     #[serde(default)]
     pub account_recovery: AccountRecovery,
+    /// Your app's backend uses the backend API to list and end sessions and to read events. This section sets the API's
+    /// keys, TLS and rate limits. `listen.backend` turns the API on.
     #[serde(default)]
     pub backend: Backend,
+    /// The cluster records events, such as links and sign-outs, for webhooks and for the backend API's event stream.
+    /// Give every node the same values.
     #[serde(default)]
     pub events: Events,
+    /// Each `[webhooks.NAME]` section adds an endpoint that receives events as signed POST requests. There can be 16
+    /// endpoints, and a name has 1 to 32 characters of `a-z0-9-`. Give every node the same endpoints, because the
+    /// sender is whichever node leads the metadata shard.
     #[serde(default)]
     pub webhooks: BTreeMap<String, Webhook>,
+    /// These keys limit the connections and calls on the node's gRPC listeners. Devices connect to gateways, which have
+    /// limits of their own, so these rarely need to change.
     #[serde(default)]
     pub limits: Limits,
+    /// Admission control limits the rate of new pairings, and sheds the least valuable work during an overload. Each
+    /// node counts on its own. A rate of `n` per minute also allows a burst of `n`. A rate can be up to 60000000, and 0
+    /// turns that limit off.
     #[serde(default)]
     pub admission: Admission,
+    /// These keys tune the replication of every shard. Shorter timings replace a failed leader sooner, and longer ones
+    /// tolerate a slower network. A cluster with several regions has longer default timings, but only if you set none
+    /// of the three. Give every node the same timings.
     #[serde(default)]
     pub raft: Raft,
+    /// This section decides when the cluster rebuilds a failed node's replicas on other nodes.
     #[serde(default)]
     pub placement: Placement,
+    /// This section matters only in a cluster that was upgraded from release 0.1.0. There, features that could break an
+    /// old client or widen a right stay off until you enable them. Set a key on every node; it takes effect as soon as
+    /// one node has it. Other clusters have all of these features.
     #[serde(default)]
     pub upgrade: Upgrade,
+    /// This section configures the log, which the node writes to standard error. Metrics are served on
+    /// `listen.operations`, and the `OTEL_*` environment variables configure traces.
     #[serde(default)]
     pub telemetry: Telemetry,
+    /// This section is for Kindred's own tests. Leave it out in production.
     #[serde(default)]
     pub testing: Testing,
 }
@@ -84,25 +119,30 @@ pub struct Config {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Node {
-    /// Must be in `cluster.peers`, unless `node.address` is set.
+    /// The node's unique name in the cluster. It must be listed in `cluster.peers`, unless `node.address` is set. The
+    /// data directory records the name, so a node cannot be renamed.
     pub name: String,
-    /// The `host:port` that other nodes dial. Defaults to this node's entry in `cluster.peers`.
+    /// The `host:port` at which other nodes reach this node's `listen.node`. Set it on a node that joins an existing
+    /// cluster. Without it, the node uses its own entry in `cluster.peers`.
     #[serde(default)]
     pub address: Option<String>,
-    /// This node's IP address, which peers try first.
+    /// This node's IP address, which other nodes try before they resolve its host name. Set it if the address changes
+    /// at each restart, as in Kubernetes, so that they need not wait for DNS.
     ///
-    /// They learn it in the handshake, and so need not wait for DNS after it has changed. The port is that of
-    /// `listen.node`.
+    /// They learn it in the handshake. The port is that of `listen.node`.
     #[serde(default)]
     pub ip: Option<IpAddr>,
-    /// One of `cluster.regions`.
+    /// The region in which the node runs. It must be one of `cluster.regions`.
     pub region: String,
-    /// Failure domain within the region.
+    /// The node's failure domain within its region, such as an availability zone or a rack. Set it so that the cluster
+    /// can spread each shard's voters over zones.
     #[serde(default)]
     pub zone: String,
-    /// Created if missing.
+    /// The directory in which the node stores its replicas and their Raft logs. The node creates it if it is missing.
+    /// Put it on a persistent disk, and give each node its own.
     pub data_dir: PathBuf,
-    /// Up to 1024; 0 means one per core.
+    /// The number of threads that serve calls and run Raft, up to 1024. With 0, the node starts one per core. Set it if
+    /// the node shares its machine with other busy processes.
     #[serde(default, deserialize_with = "integer")]
     pub worker_threads: usize,
 }
@@ -111,15 +151,20 @@ pub struct Node {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Listen {
-    /// gRPC for gateways and operators.
+    /// The address of the gRPC client API, which gateways, sidecars and `kindred ctl` take as `--address`. Browsers and
+    /// phones connect to `kindred gateway` instead.
     pub gateway: String,
-    /// gRPC between nodes.
+    /// The address for Raft and other traffic between nodes. Only the other nodes need to reach it.
     pub node: String,
-    /// Probes and metrics over unauthenticated HTTP, or `off`.
+    /// The address for `/livez`, `/readyz`, `/startupz` and `/metrics`, or `off`. It serves plain HTTP without
+    /// authentication, so keep it on a private network.
     pub operations: String,
-    /// Public keys and status lists over unauthenticated HTTP, or `off`.
+    /// The address that serves the tokens' public keys and status lists, or `off`. Set it if your services verify
+    /// tokens with an ordinary JWT library. It serves plain HTTP without authentication; put it behind the TLS proxy
+    /// for `tokens.issuer`.
     pub web: String,
-    /// The private API for an app's backend, or `off`. Port 7404 is the convention.
+    /// The address of the private API for your app's backend, or `off`. It requires `backend.keys`. Port 7404 is the
+    /// convention.
     pub backend: String,
 }
 
@@ -148,30 +193,36 @@ impl Listen {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Cluster {
-    /// 32 hexadecimal digits; only for a new cluster that imports another's accounts.
-    ///
-    /// Devices know the cluster by this id. By default it is generated.
+    /// The id by which devices know the cluster, as 32 hexadecimal digits. A new cluster normally generates its own.
+    /// Set it only if a new cluster will import another's accounts, to the value that `kindred ctl export` prints. It
+    /// cannot change after the first start.
     #[serde(default)]
     pub id: Option<String>,
-    /// Up to 64 names.
+    /// The names of the cluster's regions, up to 64. Every node needs the same names in the same order. The list can
+    /// never change, not even by appending a region.
     ///
-    /// The order defines the region indexes and must never change.
+    /// The order defines the region indexes.
     pub regions: Vec<String>,
-    /// Table of node name to `host:port`. A new cluster consists of exactly these nodes. A node that is not listed
-    /// joins them, and needs one to be running.
+    /// A table that maps node names to the `host:port` of their `listen.node`, with up to 256 entries. A new cluster
+    /// consists of exactly these nodes, and each of them needs the same table. A node that is not listed joins the
+    /// existing cluster, for which at least one listed node must be running.
     pub peers: BTreeMap<String, String>,
-    /// Initial count; 1 to 100.
+    /// The number of shards with which each region starts, from 1 to 100. Keep 1 for up to three nodes, because more
+    /// shards on the same nodes cost more CPU. With more nodes, use the number of nodes in a region. The value must be
+    /// the same on every node and can never change, but shards can be split later.
     #[serde(default = "default_shards", deserialize_with = "integer")]
     pub shards_per_region: u32,
-    /// A larger shard is split; at least 64KiB, or `off`.
+    /// The size above which the cluster splits a shard in two, at least 64KiB. A smaller shard is copied to another
+    /// node sooner. With `off`, size never causes a split.
     #[serde(default = "Cluster::default_split_above")]
     pub split_above: String,
-    /// Path of the owner-only file from `kindred keys new`.
-    ///
-    /// It has the keys of the regions whose shards this node may lead (docs/how-to/rotate-keys.md).
+    /// The path of the file from `kindred keys new`, whose keys encrypt the regions' token and ticket keys. Only the
+    /// file's owner may have access to it (mode 0600). The node can lead the shards of a region only if the file has
+    /// that region's key.
     pub key_encryption_key: PathBuf,
-    /// When empty nodes form a cluster: `window`, for a day after the key file was created or extended, or `manual`, on
-    /// `kindred ctl init`.
+    /// When empty nodes may form a new cluster. With `window`, they do so by themselves within 24 hours of
+    /// `kindred keys new` or `kindred keys extend`. With `manual`, they wait for `kindred ctl init`. The restriction
+    /// keeps nodes that later lose their disks from forming a second cluster.
     #[serde(default)]
     pub bootstrap: Bootstrap,
 }
@@ -234,36 +285,47 @@ fn default_shards() -> u32 {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Tokens {
-    /// The `iss` claim: `https://`, a lowercase host and an optional port. Defaults to `https://<cluster
-    /// id>.kindred.invalid`.
+    /// The `iss` claim of every token: `https://`, a lowercase host and an optional port, without a path or trailing
+    /// slash. Set it to the public URL of `listen.web` if verifiers discover the keys through the issuer. Without it,
+    /// the issuer is `https://CLUSTER_ID.kindred.invalid`.
     pub issuer: Option<String>,
-    /// Tokens name a status list, which must be served under `tokens.issuer`.
+    /// Whether tokens name a Token Status List, from which a verifier without the revocation feed can learn that a
+    /// session has ended. It requires `tokens.issuer`. First route `/statuslists/` under the issuer to `listen.web`,
+    /// because verifiers reject a token whose list they cannot fetch.
     pub status_lists: bool,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Accounts {
-    /// The id of a deleted account can be registered again, as a new account. Give every node the same value.
+    /// Whether the id of a deleted account can be registered again, as a new account. Turn it on if a user who deletes
+    /// an account can come back with the same id.
     pub reuse_deleted_ids: bool,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Raft {
-    /// Keep it at or below 500ms.
+    /// The interval at which a leader sends heartbeats to its followers, at least 1ms. Keep it at or below 500ms,
+    /// because a voter that is silent for a second counts as down.
     #[serde(deserialize_with = "integer")]
     pub heartbeat_ms: u64,
-    /// At least twice the heartbeat.
+    /// The lower bound of the random election timeout. It must be at least twice `raft.heartbeat`. Raise it, together
+    /// with `raft.election_max`, if a slow network or disk causes needless elections.
     #[serde(deserialize_with = "integer")]
     pub election_min_ms: u64,
-    /// Above the minimum, up to 1m; also the leader lease.
+    /// The upper bound of the random election timeout, and also the length of the leader lease. It must be above
+    /// `raft.election_min`, and at most 1m. A higher value leaves a shard unavailable for longer after its leader
+    /// fails.
     #[serde(deserialize_with = "integer")]
     pub election_max_ms: u64,
-    /// Entries that a log purge keeps; 1 to 10000000.
+    /// How many entries a replica adds to its Raft log between two purges, and how many a purge keeps, from 1 to
+    /// 10000000. A higher value takes more disk, but lets a follower lag further before it needs a snapshot.
+    /// A log that grows large in bytes is purged earlier.
     #[serde(deserialize_with = "integer")]
     pub snapshot_every_entries: u64,
-    /// How fast the node sends snapshots, all together; at least 64KiB/s.
+    /// The bandwidth that all snapshots sent by this node share, at least 64KiB/s. Raise it to rebuild and move
+    /// replicas faster. Lower it if those copies slow down other traffic.
     pub snapshot_rate: String,
 }
 
@@ -301,7 +363,8 @@ impl Raft {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Placement {
-    /// How long an unreachable node keeps its votes and replicas; 5s to 7d. Keep it well above the time of a restart.
+    /// How long a node may be unreachable before the cluster moves its votes and replicas to other nodes, from 5s to
+    /// 7d. Keep it well above the time that a restart takes, so that a restart does not cause shards to be copied.
     #[serde(deserialize_with = "integer")]
     pub replace_after_ms: u64,
 }
@@ -315,10 +378,11 @@ impl Default for Placement {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Telemetry {
-    /// A level and `module=level` directives, as in `warn,kindred_replica=debug`. The syntax is that of `EnvFilter` in
-    /// the `tracing` crate.
+    /// Which messages the node logs: a level (`error`, `warn`, `info`, `debug` or `trace`) and optional `module=level`
+    /// directives, as in `warn,kindred_replica=debug`. The syntax is that of `EnvFilter` in the `tracing-subscriber`
+    /// crate.
     pub log: String,
-    /// `text` or `json`, on standard error.
+    /// The format of the log: `text` for people, or `json`, with one object per line, for a log collector.
     pub log_format: String,
 }
 
@@ -332,9 +396,10 @@ impl Default for Telemetry {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Testing {
-    /// Serves the failpoint API; never enable it in production.
+    /// Whether `listen.gateway` serves the failpoint API, with which a test can pause a link halfway. Never enable it
+    /// in production.
     ///
-    /// The service is `kindred.testing.v1.Points` on the gateway port, with which tests pause the saga.
+    /// The service is `kindred.testing.v1.Points`.
     pub points: bool,
 }
 

@@ -39,25 +39,37 @@ impl TryFrom<String> for Mode {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Tls {
-    /// `mutual` or `plaintext`.
+    /// How callers are authenticated. With `mutual`, connections use TLS 1.3, and each caller's certificate decides its
+    /// role. With `plaintext`, anything that reaches `listen.node` controls the cluster, so use it only on a private
+    /// network. That mode allows no certificate files, trust domain or roles in this section.
     pub mode: Mode,
-    /// Holds `tls.crt`, `tls.key` and `ca.crt`. Each of the next three keys overrides one of them.
+    /// A directory with `tls.crt`, `tls.key` and `ca.crt`, such as a mounted Kubernetes Secret. Mode `mutual` needs
+    /// either this or all of `certificate`, `key` and `trust`. Each of those keys overrides one file of the directory.
     pub directory: Option<PathBuf>,
-    /// PEM file with the node's certificate and intermediates.
+    /// The path of a PEM file with the node's certificate, followed by any intermediates. The node presents it both as
+    /// a server and as a client of other nodes.
     pub certificate: Option<PathBuf>,
-    /// PEM file with its private key.
+    /// The path of a PEM file with the unencrypted private key of the node's certificate.
     pub key: Option<PathBuf>,
-    /// PEM file with the trusted CAs.
+    /// The path of a PEM file with the CAs that issue the certificates of nodes, gateways and operators. While you
+    /// replace a CA, list both the old and the new one.
     pub trust: Option<PathBuf>,
-    /// How often the files are reread; 100ms to 1h.
-    ///
-    /// SIGHUP triggers an immediate check.
+    /// How often the node rereads its certificate, key and CAs, from 100ms to 1h. New connections use the new files
+    /// without a restart. SIGHUP makes the node reread them at once.
     #[serde(default = "default_reload", deserialize_with = "integer")]
     pub reload_interval_ms: u64,
-    /// Role of every plaintext caller: `gateway` (the default) or `operator`.
+    /// The role of every caller of `listen.gateway` in mode `plaintext`: `gateway`, which applies if this is unset, or
+    /// `operator`. `kindred ctl` needs `operator`, which lets every caller administer the cluster. Mode `mutual` does
+    /// not allow this key.
     pub plaintext_role: Option<String>,
-    /// Trust domain of the built-in identities, or `off`. Defaults to that of the node's certificate.
+    /// The `DOMAIN` that the node accepts in the built-in identities, `spiffe://kindred/DOMAIN/ROLE/NAME`, which
+    /// `kindred certificates` issues. It keeps apart clusters that share a CA. Without it, the node accepts the domain
+    /// of its own certificate. With `off`, only `tls.roles` grants roles.
     pub trust_domain: Option<String>,
+    /// This section gives roles to certificates from your own CA, by their SPIFFE IDs or DNS names. Those from
+    /// `kindred certificates` need no entry. In a pattern, `*` and `{name}` each match one path segment or DNS label,
+    /// and `{name}` becomes the caller's name. A certificate that matches no role, or two, is refused. Give every node
+    /// the same patterns.
     pub roles: Option<RolePatterns>,
 }
 
@@ -65,13 +77,16 @@ pub struct Tls {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct RolePatterns {
-    /// SPIFFE IDs and DNS names of nodes; up to 256.
+    /// Up to 256 patterns for the certificates of nodes, which may use the peer protocol on `listen.node`. If a pattern
+    /// has `{name}`, that part of a node's certificate must equal its `node.name`.
     #[serde(deserialize_with = "patterns")]
     node: Vec<String>,
-    /// The same for gateways.
+    /// Up to 256 patterns for the certificates of gateways and sidecars, which may call the public services on
+    /// `listen.gateway`.
     #[serde(deserialize_with = "patterns")]
     gateway: Vec<String>,
-    /// The same for operators.
+    /// Up to 256 patterns for the certificates of operators. An operator may call the public and the admin services,
+    /// and change accounts without a device's signature.
     #[serde(deserialize_with = "patterns")]
     operator: Vec<String>,
 }

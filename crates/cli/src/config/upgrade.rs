@@ -7,15 +7,19 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Upgrade {
-    /// In a cluster upgraded from 0.1.0, accepts new P-256 device keys.
+    /// Whether devices may use P-256 keys, which the Android library and hardware key stores need. First rebuild any
+    /// client that was built with 0.1.0, because it cannot read such keys.
     pub p256_keys: bool,
-    /// In such a cluster, lets gateways start account recoveries.
+    /// Whether gateways may start account recoveries. Any holder of a gateway certificate can then start one for any
+    /// account.
     pub account_recovery: bool,
-    /// In such a cluster, allows rollouts, and keeps the records of tickets for a shorter time.
+    /// Whether linking policies can be rolled out. It also shortens the time for which the records of tickets are kept.
     pub linking_policies: bool,
-    /// In such a cluster, applies the rate limits and the bound on open tickets in `[admission]`.
+    /// Whether the rate limits and the limit on open tickets in `[admission]` apply. Changing any value in that section
+    /// enables them too.
     pub rate_limits: bool,
-    /// In such a cluster, deletes surplus replicas, spreads leaders and splits shards.
+    /// Whether the cluster splits shards, spreads leaders and deletes surplus replicas by itself. With more than three
+    /// nodes, a disaster recovery then needs the data directories of several nodes. This cannot be undone.
     pub automatic_placement: bool,
 }
 
