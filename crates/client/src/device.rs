@@ -1,4 +1,75 @@
-//! Device keys and the signatures made with them. The encodings are specified in `docs/reference/encoding.md`.
+//! Device keys, the signatures made with them, and the QR codes that link a device.
+//!
+//! A [`Device`] holds a key, and a [`LinkedDevice`] is a device with a session. The methods of [`crate::Client`] sign
+//! their own requests, so you need the `sign_*` methods here only to build gRPC messages yourself. The signed bytes are
+//! specified in `docs/reference/encoding.md`.
+//!
+//! # Link a companion
+//!
+//! The companion opens a ticket, shows its QR code, and watches the ticket until it is linked or refused.
+//!
+//! ```no_run
+//! use kindred_client::{Client, Device, LinkedDevice, env, request_id};
+//! use kindred_core::code::MatchNumber;
+//! use kindred_core::id::{AccountId, SessionId, TicketId};
+//! use kindred_core::model::Requester;
+//! use kindred_wire::pb::pairing::v1::watch_ticket_reply::Event;
+//! use std::error::Error;
+//!
+//! async fn link(client: &Client, device: Device, requester: &Requester) -> Result<LinkedDevice, Box<dyn Error>> {
+//!     let env = env::real();
+//!     let opened = client.open(&device, requester, request_id(&env)).await?;
+//!     let ticket = TicketId::from_slice(&opened.ticket).ok_or("invalid ticket id")?;
+//!     let mut watch = client.watch_ticket_as(&device, &ticket, request_id(&env));
+//!     let linked = loop {
+//!         match watch.next().await?.ok_or("the watch has ended")?.event {
+//!             // The QR code rotates, so this event repeats.
+//!             Some(Event::Offered(offered)) => println!("show as a QR code: {}", offered.qr_payload),
+//!             Some(Event::Scanned(scanned)) if scanned.number_match => {
+//!                 println!("show the number {}", MatchNumber::of(&device.key(), &ticket));
+//!             }
+//!             Some(Event::Contested(_)) => println!("warn the user that two accounts have scanned the code"),
+//!             Some(Event::Linked(linked)) => break linked,
+//!             Some(Event::Refused(refusal)) => return Err(refusal.advice.into()),
+//!             _ => {}
+//!         }
+//!     };
+//!     let account = AccountId::new(&linked.account).ok_or("invalid account id")?;
+//!     let session = SessionId::from_slice(&linked.session).ok_or("invalid session id")?;
+//!     let listing = client.sessions(&account, "").await?;
+//!     Ok(LinkedDevice { device, account, session, auth_epoch: listing.auth_epoch, home_region: listing.home_region })
+//! }
+//! ```
+//!
+//! The primary scans the code and asks the owner. It approves the key from the QR code, not the one in the reply, so
+//! that no server can substitute a key of its own.
+//!
+//! ```no_run
+//! use kindred_client::{Approve, Client, LinkedDevice, Qr, env, request_id};
+//! use kindred_core::code::MatchNumber;
+//! use std::error::Error;
+//! # fn owner_approves(_: &kindred_wire::pb::pairing::v1::ScanTicketReply, _: Option<MatchNumber>) -> bool { false }
+//!
+//! async fn scan(client: &Client, primary: &mut LinkedDevice, payload: &str) -> Result<(), Box<dyn Error>> {
+//!     let env = env::real();
+//!     let qr = payload.parse::<Qr>()?;
+//!     let ticket = qr.ticket().ok_or("invalid ticket id")?;
+//!     let scanned = client.scan_payload(primary, payload, request_id(&env)).await?;
+//!     let number = scanned.number_match.then(|| MatchNumber::of(&qr.device_key, &ticket));
+//!     // Your own dialog shows `scanned.requester`, and any number to compare with the companion's.
+//!     if !owner_approves(&scanned, number) {
+//!         client.deny(primary, &ticket, request_id(&env)).await?;
+//!         return Ok(());
+//!     }
+//!     let link = Approve { ticket, device_key: qr.device_key, replaces: None, envelope: Vec::new() };
+//!     let receipt = match number {
+//!         Some(number) => client.approve_with_number(primary, &link, number, request_id(&env)).await?,
+//!         None => client.approve(primary, &link, request_id(&env)).await?,
+//!     };
+//!     println!("linked session {}", receipt.session);
+//!     Ok(())
+//! }
+//! ```
 
 use std::str::FromStr;
 
@@ -18,7 +89,8 @@ use kindred_wire::pb::session::v1 as pb;
 
 use crate::transport::nonces::{Nonces, Topic};
 
-/// Generates a random request id.
+/// Generates a random request id, the idempotency key of a call. Use a new one for each change, and the same one when
+/// you repeat a call whose outcome is unknown.
 pub fn request_id(env: &Env) -> RequestId {
     RequestId(env.random())
 }

@@ -1,31 +1,57 @@
-//! The Rust client for Kindred: request signing, calls with retries, resumable watches and local token validation for
-//! gateways.
+//! The Rust client for Kindred, which stores the linked devices of each account. Use it to check session tokens in your
+//! own gateway, to act as a device, or to administer a cluster.
 //!
-//! ```text
-//!   Device / LinkedDevice ─sign─► Client ─► node a ┐ on UNAVAILABLE or OUTCOME_UNKNOWN: back off, then
-//!                                        ─► node b ┘ retry on the next node with the same request id
-//! ```
+//! | To | Start with |
+//! |---|---|
+//! | Accept or reject a device's token | [`Gateway`], and [`dpop`] to make a stolen token useless |
+//! | Create an account | [`Client::register`] |
+//! | Link a companion by QR code | [`device`] |
+//! | Keep a device's token fresh | [`tokens`] |
+//! | Follow an account's sessions | [`watch`], and [`chain`] to verify them |
+//! | Learn of every session that ends | [`revocations`] |
+//! | Change an account as an operator | [`Operator`] |
 //!
-//! The crate must not know what an application does with the replies. **Invariant:** all attempts of a call use the
-//! same request id and arguments. A request is signed again only if the cluster asks for a new nonce.
+//! The client runs on Tokio. It also needs the crates `kindred-core`, for ids, and `kindred-wire`, for TLS and the
+//! protobuf messages. Take all three from Kindred's repository, because the `kindred-core` on crates.io is unrelated.
 //!
-//! Start with [`device`] and [`Client`]. [`watch`] and [`chain`] follow a session set, and [`tokens`] renews tokens.
-//! Gateways use [`gateway`], which builds on [`revocations`], and [`dpop`] against stolen tokens. [`mod@env`] provides
-//! the system clock and entropy.
+//! # Connect and register an account
 //!
-//! # A gateway in ten lines
-//!
-//! The gateway follows the cluster's signing keys and revocations in the background, and checks each token locally.
+//! A [`Client`] calls the nodes' `listen.gateway` addresses with a gateway's or an operator's certificate. For a local
+//! cluster, `kindred dev` prints the addresses and the directory of these files. The nodes trust the certificate's
+//! holder to check who owns an account id, so never ship the certificate in an app.
 //!
 //! ```no_run
-//! use kindred_client::{Client, Gateway, Verdict, env, gateway::Options};
-//! use kindred_wire::{net::Tcp, tls::Files, tls::Tls};
 //! use std::sync::Arc;
-//! # async fn serve(token: &str) -> Result<(), Box<dyn std::error::Error>> {
 //!
-//! let [certificate, key, trust] = ["gateway.pem", "gateway.key", "ca.pem"].map(Into::into);
-//! let net = Arc::new(Tls::new(Arc::new(Tcp), Files { certificate, key, trust })?);
+//! use kindred_client::{Client, Device, env, request_id};
+//! use kindred_core::{id::AccountId, model};
+//! use kindred_wire::{net::Tcp, tls::Files, tls::Tls};
+//!
+//! # async fn register() -> Result<(), Box<dyn std::error::Error>> {
+//! let files = Files { certificate: "gateway.pem".into(), key: "gateway.key".into(), trust: "ca.pem".into() };
+//! let net = Arc::new(Tls::new(Arc::new(Tcp), files)?);
 //! let client = Client::connect(net, &["localhost:7400".to_owned()])?;
+//!
+//! let env = env::real();
+//! let (cluster, _) = client.cluster().await?;
+//! let seed: [u8; 32] = env.random(); // Store it as a secret: the device's key is derived from it.
+//! let phone = Device::new(&seed, cluster);
+//! let account = AccountId::new(b"ann").ok_or("an account id has 1 to 64 bytes")?;
+//! let info = model::Device { platform: "android".into(), app_version: "1.0.0".into(), display_name: "Pixel".into() };
+//! // An empty home region selects the region of the node that answers.
+//! let (primary, _) = client.register(&phone, &account, &info, "", request_id(&env)).await?;
+//! println!("registered with session {}", primary.session);
+//! # Ok(()) }
+//! ```
+//!
+//! # Check tokens in a gateway
+//!
+//! A [`Gateway`] follows the cluster's signing keys and revocations in the background, and checks each token locally.
+//!
+//! ```no_run
+//! use kindred_client::{Gateway, Verdict, env, gateway::Options};
+//!
+//! # async fn serve(client: kindred_client::Client, token: &str) -> Result<(), Box<dyn std::error::Error>> {
 //! let gateway = Gateway::start(&client, &env::real(), Options::default())?;
 //! gateway.ready().await;
 //! match gateway.check(token) {
@@ -35,6 +61,15 @@
 //! }
 //! # Ok(()) }
 //! ```
+//!
+//! # Retries and errors
+//!
+//! If a node is unavailable or a reply is lost, the client backs off and retries on the next node, within its
+//! [`RetryPolicy`]. All attempts of a call have the same request id and arguments, so the cluster applies a change only
+//! once. The client signs a request again if the cluster asks for a new nonce.
+//!
+//! [`Error::reason`] says why a call failed. After `OUTCOME_UNKNOWN`, or a transport error without a reason, the change
+//! may have been applied. Repeat the call with the same [`request_id`] to learn its result.
 #![warn(missing_docs)]
 
 pub mod chain;

@@ -1,4 +1,24 @@
-//! Token renewal, token-signing keys and region key administration.
+//! Renewal of the token with which a device proves its session to gateways.
+//!
+//! A [`TokenRefresher`] renews the token in the background. Keep one for as long as the device runs, and ask it for the
+//! token before each request. [`Client::renew_token`] renews a token once.
+//!
+//! ```no_run
+//! use kindred_client::{env, tokens::TokenRefresher};
+//! use kindred_wire::{reason::Reason, token::Audience};
+//!
+//! # async fn renew(client: kindred_client::Client, linked: kindred_client::LinkedDevice) {
+//! let refresher = TokenRefresher::start(&client, &env::real(), linked, Audience::Edge);
+//! match refresher.token().await {
+//!     Ok(token) => println!("Authorization: Bearer {}", token.jwt),
+//!     Err(error) if error.reason() == Some(Reason::SignedOut) => println!("the session has ended; link again"),
+//!     Err(error) => println!("keep the credentials and try again later: {error}"),
+//! }
+//! # }
+//! ```
+//!
+//! `Audience::Edge` is for gateways that follow revocations, and its tokens last 24 hours. `Audience::JwtOnly` is for
+//! gateways that only verify the JWT. They do not learn of a sign-out, so their tokens last 5 minutes.
 
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};

@@ -1,4 +1,30 @@
 //! Ticket and account watches that resume on another node without gaps or duplicates.
+//!
+//! An [`AccountWatch`] reports each change to an account's sessions. Apply its events to a [`crate::View`] to keep a
+//! verified copy of the session set. For a [`TicketWatch`], see the example in [`crate::device`].
+//!
+//! ```no_run
+//! use kindred_client::View;
+//! use kindred_wire::pb::session::v1::watch_account_reply::Event;
+//!
+//! # use kindred_client::{Client, LinkedDevice};
+//! # async fn follow(client: Client, linked: LinkedDevice) -> Result<(), Box<dyn std::error::Error>> {
+//! let mut view = View::empty(&linked.account);
+//! let mut watch = client.watch_account(&linked.account, view.version(), &linked.home_region);
+//! loop {
+//!     let event = watch.next().await?;
+//!     view.event(&event)?;
+//!     match event {
+//!         Event::Snapshot(_) | Event::Change(_) => println!("{} devices are linked", view.sessions().len()),
+//!         Event::Deleted(_) => break,
+//!         _ => {}
+//!     }
+//! }
+//! # Ok(()) }
+//! ```
+//!
+//! A watch fails if the cluster refuses it, or once it has used up the attempts of the client's [`crate::RetryPolicy`].
+//! That does not mean that a session has ended. To continue after an outage, watch again from the view's version.
 
 use kindred_core::id::{AccountId, RequestId, TicketId};
 use kindred_wire::caller::TICKET_VERSION_METADATA;
@@ -63,7 +89,8 @@ impl Client {
         TicketWatch { device: Some((device.clone(), request)), ..watch }
     }
 
-    /// Watches `account` for changes after `from_set_version`.
+    /// Watches `account` for changes after `from_set_version`; 0 requests all retained changes. `home_region` may be
+    /// empty if it is unknown. The watch connects at the first call of [`AccountWatch::next`].
     pub fn watch_account(&self, account: &AccountId, from_set_version: u64, home_region: &str) -> AccountWatch {
         let account = raw(account.as_bytes());
         let home_region = home_region.to_owned();

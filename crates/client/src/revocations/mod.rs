@@ -1,9 +1,33 @@
 //! The revocation feed: the ended sessions of all shards on one stream, which fails over between nodes indefinitely.
 //!
-//! ```text
-//!   node a ─┐  each message continues from the previous one     Feed ─ next ────► the gateway's revocation set
-//!   node b ─┘  ◄─ applied positions, which Await counts         Feed ◄─ applied ─ "these are now enforced"
+//! Use a [`Feed`] to act on sign-outs yourself, for example to close a device's connections. To check tokens, use
+//! [`crate::Gateway`], which follows the feed for you.
+//!
+//! ```no_run
+//! use std::collections::BTreeMap;
+//!
+//! use kindred_client::revocations::{Feed, FeedEvent};
+//!
+//! # async fn follow(client: kindred_client::Client) {
+//! // Without stored positions, each shard starts with a snapshot of its recent revocations.
+//! let mut feed = Feed::follow(&client, BTreeMap::new());
+//! loop {
+//!     match feed.next().await {
+//!         FeedEvent::Ended { sessions, .. } | FeedEvent::Snapshot { sessions, .. } => {
+//!             for ended in sessions {
+//!                 println!("reject {} for the next {} ms", ended.session, ended.keep_ms);
+//!             }
+//!         }
+//!         FeedEvent::Suspended { sessions, .. } => println!("add or lift these suspensions: {sessions:?}"),
+//!         FeedEvent::Alive { .. } => {}
+//!     }
+//!     feed.applied();
+//! }
+//! # }
 //! ```
+//!
+//! Call [`Feed::applied`] once you enforce an event, because [`Client::await_applied`] and `unlink --wait` wait for
+//! that acknowledgement. [`Feed::next`] never fails, so detect an outage by the absence of [`FeedEvent::Alive`].
 //!
 //! **Invariant:** a position advances only together with the events that it covers. After a gap the feed reconnects
 //! from its current position. Duplicate messages are ignored.
