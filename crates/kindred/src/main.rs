@@ -142,6 +142,7 @@ enum Command {
     /// For bash, add `source <(kindred completion bash)` to ~/.bashrc. For zsh, add the same with `zsh` to ~/.zshrc,
     /// after `compinit`. For fish, write the script to ~/.config/fish/completions/kindred.fish.
     Completion {
+        /// The shell to print the script for.
         #[arg(value_enum)]
         shell: clap_complete::Shell,
     },

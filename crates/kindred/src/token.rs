@@ -24,7 +24,7 @@ pub struct Args {
     /// Also sign a DPoP proof for one request to this URL, and print the two request headers, for `curl -H @-`.
     #[arg(long, value_name = "URL", value_parser = absolute_url)]
     dpop_url: Option<String>,
-    /// The method of that request.
+    /// HTTP method of the request to --dpop-url.
     #[arg(long, value_name = "METHOD", default_value = "GET", requires = "dpop_url")]
     dpop_method: http::Method,
     /// The server's latest DPoP-Nonce header.

@@ -62,7 +62,7 @@ pub struct Args {
     nodes: Vec<String>,
     /// DNS names or IP addresses that the nodes' certificates name besides localhost; repeatable or comma-separated.
     ///
-    /// They are for gRPC clients that verify the host name, which Kindred's own do not need to.
+    /// Add them for clients that verify the host name. Kindred's own clients verify the node's SPIFFE ID instead.
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = parse_host)]
     dns: Vec<SanType>,
     /// How the files are arranged.

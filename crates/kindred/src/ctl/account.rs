@@ -45,9 +45,9 @@ pub(super) struct Args {
 enum Command {
     /// List accounts in id order, with their session counts. Takes no account id.
     ///
-    /// It needs cluster version 2, and a quorum in every shard of the selected regions. The pages are not one snapshot,
-    /// but an account that exists throughout appears exactly once. With --region, one that is `moving` may appear in
-    /// both regions. In JSON, `next` is the value for --after, and null on the last page.
+    /// It needs a quorum in every shard of the selected regions. The pages are not one snapshot, but an account that
+    /// exists throughout appears exactly once. With --region, one that is `moving` may appear in both regions. In JSON,
+    /// `next` is the value for --after, and null on the last page.
     List(account_list::Args),
     /// Show the account's current state.
     Show,

@@ -123,7 +123,7 @@ enum Command {
     /// Open, close or list incidents, or write the report on one.
     #[command(subcommand)]
     Incident(incident::Command),
-    /// List the webhook endpoints, or send one its events again.
+    /// List the webhook endpoints, inspect the events that they refused, or send events again.
     #[command(subcommand)]
     Webhook(webhook::Command),
     /// List, rotate or retire the regions' token and ticket keys.

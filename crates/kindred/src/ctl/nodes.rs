@@ -23,8 +23,8 @@ pub(super) enum Command {
     List,
     /// Move leadership and votes off a node. Stopping it then affects no shard.
     ///
-    /// With partial placement its replicas move to other nodes too, except that of the metadata shard. Otherwise it
-    /// keeps them as learners.
+    /// If shards are not stored on every node (partial placement), its replicas move to other nodes too, except that of
+    /// the metadata shard. Otherwise it keeps them as learners.
     Drain(NodeArgs),
     /// Return a drained or leaving node to service. For a decommissioned node, this frees its name.
     Undrain(NodeArgs),

@@ -22,7 +22,7 @@ pub(super) struct Args {
     /// Wait until the cluster is healthy and balanced, for at most --timeout (default: 5m).
     #[arg(long)]
     wait: bool,
-    /// Require at least this many active nodes. With 1 or 2, a vote on each of them is enough for a shard.
+    /// Require at least this many active nodes. With 1 or 2, a shard counts as healthy with that many voters.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=NODES_MAX as i64))]
     nodes: Option<u32>,
 }

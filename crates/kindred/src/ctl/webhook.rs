@@ -30,7 +30,7 @@ pub(super) enum Command {
     ///
     /// The deletion of an account whose id is in use again is sent only if you name that event.
     Retry(Selection),
-    /// Give up refused events. The endpoint gets no gap for them.
+    /// Stop retrying refused events. The endpoint gets no events.gap in their place.
     Drop(Selection),
     /// Send an endpoint the retained events again, from a point in time.
     ///

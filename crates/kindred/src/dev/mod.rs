@@ -37,7 +37,7 @@ pub struct Args {
     /// Disable TLS. Anyone who can reach a port can use it.
     #[arg(long)]
     plaintext: bool,
-    /// How long devices can object before a lost phone is replaced; 0s trusts the login.
+    /// How long devices can object before a lost phone is replaced; with 0s, it is replaced at once.
     #[arg(long, value_name = "DURATION", default_value = "1m")]
     recovery_wait: String,
     /// Let the id of a deleted account be registered again.

@@ -68,7 +68,7 @@ struct AccessFlags {
     /// Refuse session tokens that come without a DPoP proof, so that a copied token is useless.
     #[arg(long, env = "KINDRED_GATEWAY_REQUIRE_DPOP", value_parser = BoolishValueParser::new())]
     require_dpop: bool,
-    /// A random secret of at least 32 characters. Replicas with the same secret accept each other's DPoP nonces.
+    /// File with a random secret of at least 32 characters. Replicas that share it accept each other's DPoP nonces.
     #[arg(long, value_name = "FILE", env = "KINDRED_GATEWAY_DPOP_NONCE_KEY")]
     dpop_nonce_key: Option<PathBuf>,
 }
@@ -100,42 +100,50 @@ struct NetworkFlags {
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Limits")]
 struct LimitFlags {
-    /// Size of a request body.
+    /// Largest request body, in bytes.
     #[arg(long, value_name = "BYTES", env = "KINDRED_GATEWAY_MAX_BODY_BYTES",
           default_value_t = Limits::DEFAULT.body_bytes_max, value_parser = up_to::<usize>(1 << 20))]
     max_body_bytes: usize,
-    /// Open connections.
+    /// Most open connections. Each connected device holds one, unless a proxy shares connections.
     #[arg(long, value_name = "COUNT", env = "KINDRED_GATEWAY_MAX_CONNECTIONS",
           default_value_t = Limits::DEFAULT.connections_max, value_parser = up_to::<usize>(1_000_000))]
     max_connections: usize,
-    /// Open connections from one address that is not a trusted proxy.
+    /// Most open connections from one address that is not a trusted proxy.
     #[arg(long, value_name = "COUNT", env = "KINDRED_GATEWAY_MAX_CONNECTIONS_PER_ADDRESS",
           default_value_t = Limits::DEFAULT.connections_per_address_max, value_parser = up_to::<usize>(1_000_000))]
     max_connections_per_address: usize,
-    /// Calls in progress. New pairings have as many more, and unlinks and renewals half as many each [default: 8192]
+    /// Most ordinary calls in progress [default: 8192]
+    ///
+    /// Some calls are counted separately, so that one kind cannot crowd out another. New pairings have an allowance of
+    /// the same size. Unlinks and renewals each have one of half the size.
     #[arg(long, value_name = "COUNT", env = "KINDRED_GATEWAY_MAX_REQUESTS", value_parser = up_to::<usize>(1_000_000))]
     max_requests: Option<usize>,
-    /// Open streams, one for each connected device [default: --max-requests if it is set, or else 262144]
+    /// Most open streams. Each connected device holds one [default: --max-requests if it is set, or else 262144]
     #[arg(long, value_name = "COUNT", env = "KINDRED_GATEWAY_MAX_STREAMS", value_parser = up_to::<usize>(1_000_000))]
     max_streams: Option<usize>,
-    /// Account watches that start in one batch, every 10 ms or sooner. With more, devices return faster after a restart
-    /// and delay other calls more.
+    /// Most account watches that start in one batch. A batch starts every 10 ms or sooner.
+    ///
+    /// With a higher value, devices reconnect faster after a restart, but delay other calls more.
     #[arg(long, value_name = "COUNT", env = "KINDRED_GATEWAY_MAX_RECONNECTS",
           default_value_t = Limits::DEFAULT.reconnects_max, value_parser = up_to::<usize>(1_000_000))]
     max_reconnects: usize,
-    /// Calls in progress from one client address. The limits on its streams, and on those of a session, follow it.
+    /// Most calls in progress from one client address.
+    ///
+    /// It also sets two limits on streams. A session may have a sixteenth as many account watches, and an address four
+    /// times as many other streams.
     #[arg(long, value_name = "COUNT", env = "KINDRED_GATEWAY_MAX_REQUESTS_PER_ADDRESS",
           default_value_t = Limits::DEFAULT.requests_per_address_max, value_parser = up_to::<usize>(1_000_000))]
     max_requests_per_address: usize,
-    /// Requests per minute from one client address.
+    /// Most requests per minute from one client address.
     #[arg(long, value_name = "COUNT", env = "KINDRED_GATEWAY_REQUESTS_PER_MINUTE",
           default_value_t = Limits::DEFAULT.requests_per_minute, value_parser = up_to::<u32>(1_000_000_000))]
     requests_per_minute: u32,
-    /// OpenTicket, Register and StartRecovery calls per minute from one client address.
+    /// Most OpenTicket, Register and StartRecovery calls per minute from one client address.
     #[arg(long, value_name = "COUNT", env = "KINDRED_GATEWAY_ANONYMOUS_WRITES_PER_MINUTE",
           default_value_t = Limits::DEFAULT.anonymous_writes_per_minute, value_parser = up_to::<u32>(1_000_000_000))]
     anonymous_writes_per_minute: u32,
-    /// Time for each of the TLS handshake, a request's headers and its body, such as 10s, or a number of seconds.
+    /// How long a client may take for the TLS handshake, for a request's headers, and again for its body. Give a
+    /// duration such as 10s, or a number of seconds.
     #[arg(long, value_name = "DURATION", env = "KINDRED_GATEWAY_READ_TIMEOUT",
           default_value_t = Limits::DEFAULT.read_timeout.as_secs(), value_parser = seconds_in::<u64>(1..=300))]
     read_timeout: u64,

@@ -38,7 +38,7 @@ pub struct Args {
     /// restarted meanwhile.
     #[arg(long, value_name = "FILE", env = "KINDRED_GATEWAY_STATE_FILE")]
     state_file: Option<PathBuf>,
-    /// Log filter.
+    /// Log filter: a level and optional module=level directives, such as warn,kindred_client=debug.
     #[arg(long, env = "KINDRED_GATEWAY_LOG", default_value = "info", value_parser = kindred_cli::log_filter::flag)]
     log: String,
     /// Exit when standard input closes, so that the process does not outlive its parent.

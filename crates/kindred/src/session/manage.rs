@@ -150,7 +150,8 @@ impl SignOutArgs {
 // The option of the commands that an incident refuses without it.
 #[derive(Debug, clap::Args)]
 pub(crate) struct IncidentConfirmation {
-    /// Proceed although this incident is open. The refusal names its id.
+    /// Proceed although the incident with this id is open. Without the flag, the command is refused during an incident,
+    /// and the error gives the id.
     #[arg(long, value_name = "ID")]
     confirm_incident: Option<u64>,
 }

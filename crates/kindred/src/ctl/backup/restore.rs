@@ -52,9 +52,11 @@ pub struct Args {
     /// Writes since the backup are lost permanently, and old data directories can no longer rejoin.
     #[arg(long, value_name = "CLUSTER")]
     accept_loss: Option<String>,
-    /// For an init container: do nothing if the node has data, or if the cluster was already restored from here.
+    /// For an init container: do nothing if the node has data, or if the cluster was already restored from this
+    /// location.
     ///
-    /// With --name, only an earlier restore of that backup counts. With --after-incarnation, only a later one.
+    /// With --name, only an earlier restore of that backup prevents this one. With --after-incarnation, only a restore
+    /// that started a higher incarnation does.
     #[arg(long)]
     if_empty: bool,
     /// Do nothing unless node.name is NAME.
@@ -65,11 +67,14 @@ pub struct Args {
     /// In a cluster with several regions, write each as NAME=REGION. Other nodes join with empty data directories.
     #[arg(long, value_name = "NODES", value_delimiter = ',', conflicts_with_all = ["only_node", "no_marker"])]
     nodes: Vec<String>,
-    /// The highest incarnation that the cluster has reached, if the location may not show it: after `kindred recover`,
-    /// or a restore with --no-marker or from another location.
+    /// The highest incarnation that the cluster has reached. Every restore and disaster recovery starts a higher one.
+    ///
+    /// The location normally records it. Pass this flag if that record may be out of date: after `kindred recover`,
+    /// after a restore with --no-marker, or after a restore from another location.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(..=INCARNATIONS_MAX))]
     after_incarnation: Option<u64>,
-    /// Write nothing to the location, because it is read-only or this is a drill.
+    /// Do not record the restore in the location, because it is read-only or this is a drill. Requires
+    /// --after-incarnation.
     #[arg(long, requires = "after_incarnation", conflicts_with = "if_empty")]
     no_marker: bool,
 }

@@ -43,7 +43,7 @@ pub struct Args {
     /// Afterwards, delete this cluster's older backups so that N remain, including the new one. Default: delete none.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
-    /// Save files for each shard and a manifest, instead of one file. Needs cluster version 3.
+    /// Save files for each shard and a manifest, instead of one file.
     ///
     /// Such a backup has no time limit, and can be restored onto several nodes. List every node in --address, because
     /// the listed ones relay the shards of the others.

@@ -16,7 +16,7 @@ use super::{escaped, incident_lines, percent};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Length of the window, from 10s to 8d. One above 1h comes from the stored history, which has no latencies.
+    /// Length of the window, from 10s to 8d. A window above 1h comes from the stored history, which has no latencies.
     #[arg(
         long,
         value_name = "DURATION",
@@ -50,7 +50,7 @@ enum Dimension {
     /// The platform of the device that scanned the ticket.
     #[value(alias = "approver_platform")]
     ApproverPlatform,
-    /// That device's app version.
+    /// The app version of the device that scanned the ticket.
     #[value(alias = "approver_app_version", alias = "approver-version")]
     ApproverAppVersion,
     /// The policy version, and the cohort during a rollout.
