@@ -2,7 +2,6 @@
 
 import json
 import re
-from itertools import takewhile
 from pathlib import Path
 
 import pytest
@@ -222,22 +221,3 @@ def test_per_shard_backups_are_opt_in() -> None:
     restore = arguments({**RESTORE, "restore": {**RESTORE["restore"], "nodes": ["kindred-0", "kindred-1"]}}, "kindred")
     assert "--nodes=kindred-0,kindred-1" in restore
     assert "--only-node=kindred-0" not in restore
-
-
-def test_every_value_has_a_comment() -> None:
-    """A value is described by the comment above it or its parent, or by an earlier sibling's comment that names it."""
-    text = (CHART / "values.yaml").read_text()
-    lines = text.splitlines()
-
-    def missing(prefix: str, values: yaml.MappingNode) -> list[str]:
-        found, earlier = [], ""
-        for key, value in values.value:
-            above = reversed(lines[: key.start_mark.line])
-            comment = " ".join(takewhile(lambda line: line.lstrip().startswith("#"), above))
-            if not comment and key.value not in re.findall(r"\w+", earlier):
-                is_section = isinstance(value, yaml.MappingNode) and value.value and not value.flow_style
-                found += missing(f"{prefix}{key.value}.", value) if is_section else [prefix + key.value]
-            earlier = comment or earlier
-        return found
-
-    assert missing("", yaml.compose(text)) == []

@@ -1,326 +1,418 @@
 # docs/how-to/kubernetes.md installs the chart, and profiles/ has starting points. An unknown value is an error.
+# `make references` generates docs/reference/chart-values.md from the comments below.
 #
-# NAME below is the release's name, with `-kindred` appended unless it contains that word, or kindred-REGION if
-# `regions` is set. It has at most 40 characters. Helm's own release Secrets also contain the generated keys.
+# NAME is the release's name, with `-kindred` appended unless it contains that word. If `regions` is set, NAME is
+# kindred-REGION. It has at most 40 characters.
 
 image:
-  # No image is published. Build deploy/Dockerfile and push it to your registry. An empty tag means the chart's
-  # appVersion.
+  # -- The server image, without its tag. No image is published, so push the release's image to your registry.
   repository: kindred
+  # -- The image's tag. Empty means the chart's `appVersion`.
   tag: ""
-  # As in a container.
+  # -- When Kubernetes pulls the image: `Always`, `IfNotPresent` or `Never`.
   pullPolicy: IfNotPresent
-  # Names of Secrets for the registry.
+  # -- Names of the Secrets with the registry's credentials.
   pullSecrets: []
 
-# Nodes of this release. With fewer than three, a cluster is degraded and `helm test` fails. It has at most 256.
+# -- The number of nodes in this release. A cluster with fewer than three is degraded, and `helm test` fails. A cluster
+# has at most 256. To change the number, see docs/how-to/kubernetes.md#scale.
 replicas: 3
-# This release's region: lowercase letters, digits and hyphens. It cannot change.
+# -- This release's region: up to 32 lowercase letters, digits and hyphens. It cannot change.
 region: main
-# Every region of a cluster that has several; see profiles/several-regions.yaml. The order can never change.
-# Each entry has a `name`, and optionally `replicas` and `domain`.
+# -- All regions of a cluster that has several, in an order that can never change. Each entry has a `name`. It may have
+# `replicas`, if that region's number differs, and the `domain` under which its pods' names resolve. See
+# docs/how-to/kubernetes.md#run-in-several-regions.
 regions: []
-# The initial number, which cannot change. More than three nodes need more shards, now or by splitting.
+# -- How many shards each region starts with, from 1 to 100. With more than three nodes, use the number of nodes in a
+# region. The value cannot change, but you can split shards later.
 shardsPerRegion: 1
-# Only for importing the export of another cluster. By default the cluster generates its id.
+# -- The cluster id that devices see, as 32 hexadecimal digits. Set it only to import another cluster's export. If it is
+# empty, the cluster generates its id.
 clusterId: ""
-# For the Service's names in the nodes' certificate.
+# -- The DNS domain of the Kubernetes cluster. It completes the Services' names in the nodes' certificate.
 clusterDomain: cluster.local
 
-# More sections of kindred.toml, as in `tokens: {issuer: "https://id.example.com"}`: tokens, accounts,
-# account_recovery, events, limits, admission, raft, placement and telemetry. A change restarts the pods.
+# -- More sections of the nodes' configuration, such as `tokens: {issuer: "https://id.example.com"}`. You can set
+# `tokens`, `accounts`, `account_recovery`, `events`, `limits`, `admission`, `raft`, `placement` and `telemetry`. A
+# change restarts the nodes. See docs/reference/configuration.md.
 config:
   telemetry:
     log_format: json
 
 nodes:
-  # See docs/how-to/deploy.md#sizing.
+  # -- CPU and memory of each node, and of its init container during a restore. See docs/how-to/deploy.md#sizing.
   resources:
     requests: {cpu: "1", memory: 1Gi}
     limits: {memory: 2Gi}
-  # To change the size, see docs/how-to/kubernetes.md#grow-the-volumes. An empty className means the default class.
   storage:
+    # -- The size of each node's volume. An upgrade alone cannot change it. See
+    # docs/how-to/kubernetes.md#grow-the-volumes.
     size: 20Gi
+    # -- The volumes' storage class. Empty means the default class.
     className: ""
-  # required, preferred or none: whether pods keep to separate machines.
+  # -- Whether the nodes run on separate machines: `required`, `preferred` or `none`. With `required`, a pod stays
+  # `Pending` until it has a machine of its own.
   antiAffinity: required
-  # nodeSelector, tolerations, priorityClassName and podAnnotations are as in a pod.
+  # -- Labels that a machine must have to run a node. With several regions, use it to keep the release in its region.
   nodeSelector: {}
+  # -- Taints that the nodes' pods tolerate, as in a pod's spec.
   tolerations: []
+  # -- The PriorityClass of the nodes' pods. Empty means the default priority.
   priorityClassName: ""
+  # -- More annotations for the nodes' pods. They can override the chart's `prometheus.io` annotations.
   podAnnotations: {}
-  # Variables by name. KINDRED_CLUSTER__SPLIT_ABOVE sets the size at which shards split.
+  # -- Environment variables of the nodes, by name. They can set keys that `config` cannot, as in
+  # `KINDRED_CLUSTER__SPLIT_ABOVE: 2GiB`.
   env: {}
-  # Whether nodes read their zone from their machine's label, which they must before Kubernetes 1.35. It creates a
-  # ClusterRole to get Nodes. true, false, or auto: on in a new installation with scaleGuard.enabled, and kept as it is
-  # by upgrades.
+  # -- Whether each node reads its zone from its machine's label: `true`, `false` or `auto`. Before Kubernetes 1.35,
+  # nodes need this to spread a shard's voters over zones. It creates a ClusterRole that may get Nodes. With `auto`, a
+  # new installation has the lookup if `scaleGuard.enabled` is set, and an upgrade never turns it on.
   zoneLookup: auto
-  # extraVolumes and extraVolumeMounts are as a pod's volumes and a container's volumeMounts.
+  # -- More volumes for the nodes' pods, as in a pod's `volumes`.
   extraVolumes: []
+  # -- Where a node mounts `nodes.extraVolumes`, as in a container's `volumeMounts`.
   extraVolumeMounts: []
 
-# Seconds for which a stopping node or gateway keeps serving, while its endpoint is being removed. At most 45.
+# -- How long a stopping node or gateway keeps serving, so that Kubernetes can first remove it from its Service. The
+# range is 1 to 45.
 preStopSeconds: 5
 
-# The type and annotations of the Service NAME, which has gRPC on 7400 and public keys on 7403.
 service:
+  # -- The type of the nodes' Service `NAME`: `ClusterIP`, `NodePort` or `LoadBalancer`. It serves gRPC on port 7400,
+  # and the public keys on 7403.
   type: ClusterIP
+  # -- Annotations of the nodes' Service, such as those that request an internal load balancer.
   annotations: {}
 
 bootstrap:
-  # Form a new cluster on installation.
+  # -- Whether the installation runs a Job that forms a new cluster. With Argo CD or `helm template`, turn it off once
+  # the cluster has formed.
   enabled: true
 
 scaleGuard:
-  # Refuse `kubectl scale` to fewer replicas, and hold a rolling update while a pod is unready. Turn it off if you may
-  # not create cluster-scoped objects; an administrator can apply deploy/base/scale-guard.yaml instead. Helm never
-  # deletes the policy and binding NAME.NAMESPACE.update-guard.
+  # -- Installs two admission policies that protect the quorum. One refuses `kubectl scale` to fewer replicas. The other
+  # holds a rolling update while a pod is unready. Both are cluster-scoped. See
+  # docs/how-to/kubernetes.md#install-with-limited-rights.
   enabled: true
 
 keys:
-  # A Secret whose entry `keys` is the key file. By default the chart generates one, and never replaces it.
-  # For your own, run `kindred keys new --regions main`. With several regions, each release may have its own file.
+  # -- A Secret whose entry `keys` is the key-encryption key file from `kindred keys new`. If this is empty, the chart
+  # generates the file once, and never replaces it. With several regions, each release may have its own file.
   existingSecret: ""
 
 tls:
-  # Who issues the certificates:
-  #   helm             a CA that the chart generates, or yours in the Secret NAME-ca-1; an upgrade renews them
-  #   certManager      a cert-manager issuer that fills in ca.crt, such as a CA or Vault issuer
-  #   csiDriverSpiffe  cert-manager's csi-driver-spiffe; each pod has its own key, and its service account has the role
-  #   secrets          you, as one Secret per role with tls.crt, tls.key and ca.crt
-  # Except with csiDriverSpiffe and secrets.perPod, all nodes share one key. Any certificate with a role's name has that
-  # role, so use an issuer from which other teams cannot request those names. To change the source of a running cluster,
-  # see docs/how-to/deploy.md#replace-certificates.
+  # -- Who issues the certificates for mutual TLS: `helm`, `certManager`, `csiDriverSpiffe` or `secrets`. See
+  # docs/how-to/kubernetes.md#choose-who-issues-the-certificates.
   source: helm
-  # Certificates are named node.DOMAIN, gateway.DOMAIN and operator.DOMAIN. The default is NAME.NAMESPACE.svc.
+  # -- The `DOMAIN` in the certificates' names, which are `node.DOMAIN`, `gateway.DOMAIN` and `operator.DOMAIN`. Empty
+  # means `NAME.NAMESPACE.svc`, or `kindred.NAMESPACE.svc` with several regions. All regions need the same value.
   identityDomain: ""
-  # Each list that is not empty replaces the identities that have the role: node, gateway or operator.
-  roles: {node: [], gateway: [], operator: []}
-  # A ConfigMap whose entry ca.crt replaces the trust bundle that comes with the certificates, as from trust-manager.
+  roles:
+    # -- DNS names or SPIFFE IDs of the certificates that count as nodes. A list that is not empty replaces the chart's
+    # own names. See docs/how-to/deploy.md#map-names-to-roles.
+    node: []
+    # -- Like `tls.roles.node`, for the certificates of gateways and sidecars.
+    gateway: []
+    # -- Like `tls.roles.node`, for the certificates of operators and of the chart's Jobs.
+    operator: []
+  # -- A ConfigMap whose entry `ca.crt` has the trusted CAs, such as a bundle from trust-manager. If this is empty, pods
+  # trust the `ca.crt` that comes with their certificate.
   trustConfigMap: ""
   helm:
-    # Lifetime of the certificates.
+    # -- The lifetime of the certificates that the chart generates, up to 3650. Any upgrade in its second half renews
+    # them. Without an upgrade, they expire.
     days: 365
-    # Any change reissues the certificates.
+    # -- Change this number to reissue the certificates at once.
     generation: 1
-    # CAs are numbered, for rotation. This one issues the certificates.
+    # -- The number of the CA that issues the certificates. It must be in `tls.helm.trustedCAs`. To rotate the CA, see
+    # docs/how-to/kubernetes.md#renew-the-certificates.
     issuingCA: 1
-    # Up to four CAs are trusted.
+    # -- The numbers of up to four trusted CAs. The chart generates a CA for each new number.
     trustedCAs: [1]
-  # issuerRef and duration are as in a Certificate.
   certManager:
-    issuerRef: {name: "", kind: Issuer, group: cert-manager.io}
+    issuerRef:
+      # -- The cert-manager issuer, which the source `certManager` requires. It must fill in `ca.crt`, as CA and Vault
+      # issuers do.
+      name: ""
+      # -- The issuer's kind, such as `Issuer` or `ClusterIssuer`.
+      kind: Issuer
+      # -- The issuer's API group. Change it only for an external issuer.
+      group: cert-manager.io
+    # -- The lifetime of the certificates that cert-manager issues.
     duration: 2160h
   csiDriverSpiffe:
-    # The driver's trust domain.
+    # -- The trust domain with which csi-driver-spiffe was installed.
     trustDomain: cluster.local
   secrets:
-    # Names of the Secrets for node, gateway and operator.
+    # -- With the source `secrets`, the Secret with the nodes' `tls.crt`, `tls.key` and `ca.crt`.
     node: ""
+    # -- Like `tls.secrets.node`, for the public gateway and the sidecar example.
     gateway: ""
+    # -- Like `tls.secrets.node`, for the client pod and the Jobs.
     operator: ""
-    # The node Secret has ca.pem, and POD.pem and POD.key for each pod, as for the kustomize base. Each pod mounts only
-    # its own, and needs a restart after a renewal.
+    # -- Gives each node its own certificate. The nodes' Secret then has `ca.pem`, and `POD.pem` and `POD.key` for each
+    # pod. A pod mounts only its own files, and needs a restart after a renewal.
     perPod: false
 
 caBundle:
-  # A ConfigMap with private CAs in PEM, and its key. The gateway, backups and restores trust them besides the public
-  # CAs, for the identity provider and S3. The gateway reads them when it starts.
+  # -- A ConfigMap with the private CAs of your identity provider or S3 server, in PEM. The public gateway, backups and
+  # restores trust them besides the public CAs. The gateway reads them only when it starts.
   configMap: ""
+  # -- The entry of `caBundle.configMap` that has the CAs.
   key: ca.crt
 
 client:
-  # The operator's pod NAME-client, for `kubectl exec`. It also serves the console.
+  # -- Runs the client pod `NAME-client`, in which you run `kindred ctl` with `kubectl exec`. It has the operator's
+  # certificate, and serves the console on port 7490.
   enabled: true
 
 tools:
-  # resources, nodeSelector and tolerations of the operator's pod, the jobs and `helm test`.
+  # -- CPU and memory of the tool pods: the client pod, the Jobs that form and scale the cluster, and `helm test`.
   resources:
     requests: {cpu: 10m, memory: 64Mi}
     limits: {memory: 512Mi}
+  # -- Labels that a machine must have to run the tool pods and the backups.
   nodeSelector: {}
+  # -- Taints that the tool pods and the backups tolerate.
   tolerations: []
-  # How long the scaling hook and `helm test` wait for shards to move. Keep Helm's --timeout above it.
+  # -- How long the scaling hook and `helm test` wait for shards to move. Keep Helm's `--timeout` above it.
   timeout: 4m
-  # extraVolumes and extraVolumeMounts of those pods, except the backup's.
+  # -- More volumes for the tool pods. Backups use `backup.extraVolumes` instead.
   extraVolumes: []
+  # -- Where the tool pods mount `tools.extraVolumes`.
   extraVolumeMounts: []
 
 gateway:
-  # The public gateway for browsers and phones, as the Deployment and Service NAME-gateway.
+  # -- Runs the public gateway for browsers and phones, as the Deployment and Service `NAME-gateway`. It needs either
+  # all three values of `gateway.jwt`, or `gateway.openRegistration`. See docs/how-to/run-the-public-gateway.md.
   enabled: false
-  # Number of its pods.
+  # -- The number of gateway pods. See docs/how-to/deploy.md#connected-devices.
   replicas: 2
-  # The issuer, audience and https URL of the JWKS of your identity provider. Set either this or openRegistration.
-  # issuer, audience and publicUrl each take a string or a list.
-  jwt: {issuer: "", audience: "", jwks: ""}
-  # Run without an identity provider, so that anyone can take any unused account id.
+  jwt:
+    # -- The exact `iss` of your identity provider's JWTs, or a list of its spellings.
+    issuer: ""
+    # -- The value that a JWT's `aud` must contain, or a list of which it must contain one.
+    audience: ""
+    # -- The https URL of your identity provider's public keys.
+    jwks: ""
+  # -- Runs without an identity provider, for a trial. Anyone can then register any unused account id, and account
+  # recovery is refused.
   openRegistration: false
-  # publicUrl, allowOrigins, trustedProxies and requireDpop set the flags of `kindred gateway` with those names.
+  # -- The URL that devices call and that their DPoP proofs name, or a list of URLs. If it is empty, the gateway uses
+  # each request's `Host`.
   publicUrl: ""
+  # -- The origins whose pages may call the gateway, such as `https://app.example.com`.
   allowOrigins: []
+  # -- Addresses or networks of the proxies whose `X-Forwarded-For` and `X-Forwarded-Proto` the gateway believes. With
+  # an Ingress or an HTTPRoute, list the proxy's pod network. Otherwise all clients share the proxy's rate limits.
   trustedProxies: []
+  # -- Refuses a session token that comes without a DPoP proof, so that a copied token is useless at the gateway.
   requireDpop: false
-  # The header in which a trusted proxy names the client's place.
+  # -- The header in which a proxy names the client's place, such as `Ghent, Belgium`. It needs
+  # `gateway.trustedProxies`.
   locationHeader: ""
-  # The path of a City or Country database (.mmdb) in one of extraVolumeMounts. Mount its directory without subPath, so
-  # that the gateway sees updates. Add twice the file's size to the memory limit.
+  # -- The path of a City or Country database (`.mmdb`) that names clients' places. Mount its directory with
+  # `gateway.extraVolumeMounts`, without `subPath`, so that the gateway sees updates. Add twice the file's size to the
+  # memory limit.
   geoDatabase: ""
   links:
-    # Makes QR codes links to this URL. If the gateway is to serve its page and the association files, list its host in
-    # ingress.hosts or httpRoute.hostnames.
+    # -- Makes QR codes links to this URL, so that a phone's camera opens your app. The other values of `gateway.links`
+    # need it. To let the gateway serve the link's page and the association files, list the URL's host in
+    # `gateway.ingress.hosts` or `gateway.httpRoute.hostnames`.
     url: ""
-    # androidApps (PACKAGE=SHA256) and appleApps (TEAMID.BUNDLE) are the apps that open the link.
+    # -- The Android apps that open the link, each as `PACKAGE=SHA256` with the fingerprint of its signing certificate.
     androidApps: []
+    # -- The Apple apps that open the link, each as `TEAMID.BUNDLE`.
     appleApps: []
-    # appName, androidStoreUrl and appleStoreUrl are shown on the page for a phone without the app.
+    # -- The app's name on the link's page, which a phone without the app opens. It has at most 64 characters.
     appName: ""
+    # -- The https URL to which the link's page sends people for the Android app.
     androidStoreUrl: ""
+    # -- The https URL to which the link's page sends people for the iPhone app.
     appleStoreUrl: ""
-  # A kubernetes.io/tls Secret with which the gateway serves HTTPS itself, as behind a LoadBalancer Service.
+  # -- A `kubernetes.io/tls` Secret with which the gateway serves HTTPS itself, as behind a LoadBalancer Service. If
+  # this is empty, it serves plain HTTP.
   publicTlsSecret: ""
-  # A Secret whose entry `key` is the DPoP nonce key. By default the chart generates one.
+  # -- A Secret whose entry `key` has at least 32 random characters. The gateway's pods share it to accept each other's
+  # DPoP nonces. If this is empty, the chart generates one.
   nonceKeySecret: ""
-  # Other flags of `kindred gateway`.
+  # -- More flags of `kindred gateway`, such as `--max-connections=40000`. See docs/reference/cli.md.
   extraArgs: []
-  # The type, port and annotations of its Service.
   service:
+    # -- The type of the gateway's Service: `ClusterIP`, `NodePort` or `LoadBalancer`. The last two get
+    # `externalTrafficPolicy: Local`, which keeps the client's address.
     type: ClusterIP
+    # -- The port of the gateway's Service. The pods listen on 7480 whatever its value.
     port: 7480
+    # -- Annotations of the gateway's Service, such as the settings of a cloud load balancer.
     annotations: {}
-  # With an Ingress or an HTTPRoute, list the proxy's pod network in trustedProxies.
   ingress:
-    # enabled creates an Ingress for these hosts. className and tls are as its ingressClassName and tls.
+    # -- Publishes the gateway with an Ingress. Also set `gateway.trustedProxies`.
     enabled: false
+    # -- The host names that the Ingress routes to the gateway. It needs at least one.
     hosts: []
+    # -- The Ingress's `ingressClassName`. Empty means the default class.
     className: ""
+    # -- The Ingress's `tls` list, whose entries have `hosts` and `secretName`.
     tls: []
-    # Added to those that keep ingress-nginx from buffering or ending streams. Other controllers may need their own.
+    # -- More annotations for the Ingress. The chart sets those that keep ingress-nginx from buffering or ending
+    # streams. Another controller may need its own.
     annotations: {}
   httpRoute:
-    # enabled creates an HTTPRoute of Gateway API 1.2 or later, with these parentRefs, hostnames and annotations and no
-    # request timeout. With publicTlsSecret, it also needs a BackendTLSPolicy.
+    # -- Publishes the gateway with an HTTPRoute that has no request timeout. It needs Gateway API 1.2 or later. Also
+    # set `gateway.trustedProxies`. With `gateway.publicTlsSecret`, add a BackendTLSPolicy yourself.
     enabled: false
+    # -- The Gateways to which the route attaches, such as `[{name: edge}]`. It needs at least one.
     parentRefs: []
+    # -- The host names that the route matches. Empty means all that the Gateway's listener accepts.
     hostnames: []
+    # -- Annotations of the HTTPRoute.
     annotations: {}
-    # Set it with Envoy Gateway, which otherwise serves only 1,024 connected devices per proxy. It creates a
+    # -- Set this with Envoy Gateway, which otherwise serves only 1,024 connected devices per proxy. It creates a
     # BackendTrafficPolicy, which replaces that of the Gateway for this route.
     envoyPolicy: false
-  # extraVolumes and extraVolumeMounts, as for a file that extraArgs names.
+  # -- More volumes for the gateway's pods, such as one with the geolocation database.
   extraVolumes: []
+  # -- Where the gateway mounts `gateway.extraVolumes`.
   extraVolumeMounts: []
-  # resources, nodeSelector and tolerations also apply to the sidecar example. Memory grows with the connected
-  # devices. Raise its limit with --max-connections, which is 16,384 unless extraArgs sets it.
+  # -- CPU and memory of each gateway, and of the sidecar example. Memory grows with the connected devices, so check the
+  # limit when you raise `--max-connections` from its default of 16,384.
   resources:
     requests: {cpu: 100m, memory: 128Mi}
     limits: {memory: 2Gi}
+  # -- Labels that a machine must have to run a gateway or the sidecar example.
   nodeSelector: {}
+  # -- Taints that the gateway and the sidecar example tolerate.
   tolerations: []
 
 backend:
-  # The API for your app's backend (docs/reference/backend.md), as the ClusterIP Service NAME-backend on port 7404.
+  # -- Serves the API for your app's backend, at the ClusterIP Service `NAME-backend` on port 7404. See
+  # docs/reference/backend.md.
   enabled: false
-  # A Secret whose entry `keys` has the lines `NAME KEY`. Nodes reload it.
+  # -- A Secret whose entry `keys` has one line for each API key: its name, a space and the key. You create it, and the
+  # nodes do not start without it. They reload it when it changes.
   keysSecret: kindred-backend-keys
-  # A kubernetes.io/tls Secret for this listener. By default it uses the node's certificate, which has the Service's
-  # names if tls.source is helm or certManager.
+  # -- A `kubernetes.io/tls` Secret for the backend API. If this is empty, the API uses the nodes' certificate, which
+  # has the Service's names if `tls.source` is `helm` or `certManager`.
   tlsSecret: ""
-  # Turn TLS off, as inside a service mesh.
+  # -- Serves the backend API without TLS, as inside a service mesh. It cannot be combined with `backend.tlsSecret`.
   plaintext: false
-  # changesPerMinute and changesPerDay limit each key name, at each node.
+  # -- How many changes, such as sign-outs, each key name may make in a minute. Each node counts separately.
   changesPerMinute: 60
+  # -- Like `backend.changesPerMinute`, for a day.
   changesPerDay: 10000
 
-# Webhook endpoints by name, as in `app: {url: "https://app.example.com/events", existingSecret: app-webhook}`. The
-# Secret's entry `secret` has the `whsec_` lines. The optional caConfigMap has a private CA as ca.crt. The URL is stored
-# in a ConfigMap. The optional list `types`, such as ["recovery.*"], selects the events. With several regions, give
-# every release the same endpoints.
+# -- Up to 16 webhook endpoints by name, as in
+# `app: {url: "https://app.example.com/events", existingSecret: app-webhook}`. The Secret's entry `secret` has the
+# `whsec_` lines that sign deliveries. The URL is stored in a ConfigMap, so put no credentials in it. The optional list
+# `types`, such as `["recovery.*"]`, selects the events. The optional `caConfigMap` has a private CA as `ca.crt`. With
+# several regions, give every release the same endpoints.
 webhooks: {}
 
 sidecarExample:
-  # A Deployment in which NGINX checks tokens with the sidecar, on port 8080.
+  # -- Runs an example Deployment in which NGINX, on port 8080, checks tokens with the sidecar. See
+  # docs/how-to/integrate-a-gateway.md.
   enabled: false
-  # An NGINX image that runs without root.
+  # -- The example's NGINX image, which must run without root.
   proxyImage: nginxinc/nginx-unprivileged:1.28-alpine
 
 backup:
-  # The CronJob NAME-backup, which saves and verifies a backup.
+  # -- Creates the CronJob `NAME-backup`, which saves and verifies a backup. See docs/how-to/kubernetes.md#back-up.
   enabled: false
-  # In UTC.
+  # -- When backups run, in cron syntax and UTC. A restore loses the writes since the last run.
   schedule: "17 * * * *"
-  # How many backups remain.
+  # -- How many backups remain after each run, including the new one.
   keep: 48
-  # Save each shard from its own node, in parallel, instead of one file. It needs cluster version 3.
+  # -- Saves each shard from its own node, in parallel. Use it for a large cluster, because a single-file backup must
+  # finish in 20 minutes and can be restored onto only one node.
   perShard: false
-  # s3://BUCKET/PREFIX, or a directory under /backups together with existingClaim.
+  # -- Where backups are saved and restored from: `s3://BUCKET/PREFIX`, or a directory under `/backups` together with
+  # `backup.existingClaim`.
   location: ""
-  # The volume claim to mount at /backups. A restore mounts it in every node's pod, so it must allow that.
+  # -- The volume claim to mount at `/backups`. A restore mounts it in every node's pod, so its access mode must allow
+  # that.
   existingClaim: ""
-  # A Secret whose entry `key` is the file that `kindred ctl backup key` wrote.
+  # -- A Secret whose entry `key` is the file that `kindred ctl backup key` wrote. You create it.
   keySecret: kindred-backup-key
-  # A Secret whose entries become environment variables, such as AWS_ACCESS_KEY_ID.
+  # -- A Secret whose entries, such as `AWS_ACCESS_KEY_ID`, become environment variables of backups and restores.
   credentialsSecret: ""
-  # More AWS_* variables, by name.
+  # -- More environment variables of backups and restores, by name, such as `AWS_REGION`.
   env: {}
-  # serviceAccountAnnotations, podLabels and podAnnotations are for workload identity. A restore runs in the nodes'
-  # pods, which then have them too, so the cloud role must trust the service accounts NAME-backup and NAME.
+  # -- Annotations that give the service account `NAME-backup` a cloud role, for workload identity. A restore runs in
+  # the nodes' pods, whose service account `NAME` then gets them too. The role must trust both.
   serviceAccountAnnotations: {}
+  # -- Labels for the backup's pods, and for the nodes' pods during a restore, as workload identity may need.
   podLabels: {}
+  # -- Like `backup.podLabels`, for annotations.
   podAnnotations: {}
-  # extraVolumes and extraVolumeMounts of backups and restores, as for a projected token.
+  # -- More volumes for backups and restores, such as a projected token.
   extraVolumes: []
+  # -- Where backups and restores mount `backup.extraVolumes`.
   extraVolumeMounts: []
-  # deadlineSeconds and resources limit one run.
+  # -- How long one run may take, with its verification and retries, before Kubernetes stops it. The range is 60 to
+  # 86400.
   deadlineSeconds: 3000
+  # -- CPU and memory of a backup. A restore uses `nodes.resources`.
   resources:
     requests: {cpu: 100m, memory: 128Mi}
     limits: {memory: 1Gi}
 
 restore:
-  # On installation, restore from backup.location instead of forming a new cluster.
+  # -- Makes the installation restore from `backup.location` instead of forming a new cluster. It has no effect on a
+  # cluster that has started. See docs/how-to/kubernetes.md#restore.
   enabled: false
-  # The backup to restore. The default is the newest.
+  # -- The backup to restore, as `kindred ctl backup list` names it. Empty means the cluster's newest.
   name: ""
-  # The pods among which a per-shard backup is divided: NAME, or with several regions NAME=REGION. Set the same list
-  # in every release. By default, the first pod restores everything.
+  # -- The pods among which a per-shard backup is divided, such as `[kindred-0, kindred-1]`. With several regions, write
+  # each as `POD=REGION`, and set the same list in every release. If it is empty, the first pod restores everything.
   nodes: []
-  # The cluster id that `kindred ctl backup verify` prints. It confirms that later writes are lost.
+  # -- The cluster id that `kindred ctl backup verify` prints. A restore requires it, as your confirmation that the
+  # writes since the backup are lost.
   acceptLoss: ""
-  # To restore a cluster a second time: the incarnation of its last restore, from `kindred ctl backup list`.
+  # -- To restore a cluster that was restored before, set this to the highest incarnation that `kindred ctl backup list`
+  # shows. See docs/how-to/back-up-and-restore.md#restore-more-than-once.
   afterIncarnation: 0
 
 networkPolicy:
-  # Limits incoming connections only. The ports 7403 and 7480 stay open to all. The production profiles enable it.
+  # -- Limits the incoming connections of nodes and gateways. The public keys (port 7403) and the public gateway (7480)
+  # stay open to all. The profiles `one-region` and `several-regions` enable it.
   enabled: false
-  # NetworkPolicy peers that may reach 7400, besides this release and the namespace's pods with kindred/client=true.
+  # -- More NetworkPolicy peers that may call the nodes' gRPC API on port 7400. This release's pods always may, as may
+  # the namespace's pods with the label `kindred/client=true`.
   clientsFrom: []
-  # Peers that may reach 7404, besides the namespace's pods with kindred/backend=true.
+  # -- More peers that may call the backend API on port 7404. The namespace's pods with the label `kindred/backend=true`
+  # always may.
   backendsFrom: []
-  # Peers that may reach 7401, besides the namespace's nodes.
+  # -- More peers that may reach the nodes' peer port 7401, such as the pod networks of other regions. The namespace's
+  # nodes always may.
   nodesFrom: []
-  # Peers that may reach the metrics ports.
+  # -- The peers that may scrape metrics, on port 7402 of nodes and 7481 of gateways.
   metricsFrom:
     - namespaceSelector:
         matchLabels: {kubernetes.io/metadata.name: monitoring}
 
 monitoring:
-  # podMonitor and prometheusRule are true, false, or auto: if the cluster has the Prometheus Operator's resource.
+  # -- Whether to create a PodMonitor: `true`, `false`, or `auto` to create one if the Prometheus Operator's resource
+  # type is installed.
   podMonitor: auto
+  # -- Like `monitoring.podMonitor`, for the PrometheusRule with the alerts.
   prometheusRule: auto
-  # Labels by which your Prometheus selects both.
+  # -- The labels by which your Prometheus selects the PodMonitor and the PrometheusRule.
   labels: {}
-  # The scrape interval.
+  # -- How often the PodMonitor scrapes each pod.
   interval: 15s
-  # Where a browser finds your copy of this repository, for the alerts' links to docs/how-to/runbook.md.
+  # -- The URL under which a browser finds your copy of Kindred's repository. The alerts and the dashboard link to the
+  # runbook there. The default is a placeholder.
   sourceUrl: https://example.invalid/kindred/blob/main
-  # A ConfigMap with the dashboard, and the labels by which Grafana's dashboard sidecar finds it.
   dashboard:
+    # -- Creates the ConfigMap `NAME-dashboard` with the Grafana dashboard.
     enabled: true
+    # -- The labels by which Grafana's dashboard sidecar finds that ConfigMap.
     labels: {grafana_dashboard: "1"}
 
 otel:
-  # OTEL_* variables for nodes, gateways and the sidecar, such as OTEL_EXPORTER_OTLP_ENDPOINT.
+  # -- `OTEL_*` variables of the nodes, the gateway and the sidecar, by name. `OTEL_EXPORTER_OTLP_ENDPOINT` turns
+  # tracing on. See docs/how-to/monitor.md#send-traces.
   env: {}
-  # A Secret with more of them, such as OTEL_EXPORTER_OTLP_HEADERS.
+  # -- A Secret with more such variables, for credentials in `OTEL_EXPORTER_OTLP_HEADERS`.
   existingSecret: ""
