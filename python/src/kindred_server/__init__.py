@@ -1,8 +1,14 @@
-"""Kindred for Python backends.
+"""Kindred for Python backends. It needs Python 3.11 or later, and asyncio.
 
-- `Kindred` and `KindredMiddleware` check requests and WebSockets in this process. `session_of` returns the result.
-- `Backend` calls the backend API and reads the event stream.
-- `WebhookApp` and `verify_webhook` verify webhooks. The module `events` has the types of their events.
+| To | Use |
+|---|---|
+| Admit only requests and WebSockets with a valid session | `Kindred`, `KindredMiddleware` and `session_of` |
+| Sign devices out after a password change | `Backend.revoke_access` |
+| List sessions, or lock or delete an account | `Backend` |
+| Receive webhooks | `WebhookApp`, or `verify_webhook` without ASGI |
+| Read events without a webhook | `Backend.events` |
+
+The module `kindred_server.events` has the types of the events. The package logs to the logger named "kindred_server".
 """
 
 from . import events
@@ -10,11 +16,16 @@ from .asgi.middleware import KindredMiddleware, session_of
 from .asgi.webhook import WebhookApp
 from .backend.client import Backend, RecoveryInfo, SessionInfo, SessionList
 from .backend.event_stream import EventStream
-from .checks.verdict import Role, Session
+from .checks.verdict import Role as _Role
+from .checks.verdict import Session
 from .errors import BackendError, ConfigurationError, KindredError, WebhookError
 from .events import Event
 from .kindred import Kindred
 from .webhooks import verify_webhook
+
+# pdoc finds the docstring of an alias only in the module that exports it.
+Role = _Role
+"""The primary is the device that approves links, usually a phone. A companion is a device that was linked."""
 
 __all__ = [
     "Backend",

@@ -1,4 +1,18 @@
-"""The events of webhooks and of the event stream. Devices report their own names, so escape those for display."""
+"""The events of webhooks and of the event stream. Each type of event has a subclass of `Event`.
+
+```python
+from kindred_server import Event, events
+
+def notice_for(event: Event) -> str | None:
+    match event:
+        case events.SessionLinked():
+            return f"{event.session.name} was linked to your account."
+        case events.RecoveryStarted() if event.wait_ms > 0:
+            return f"{event.device.name} asks to replace your phone."
+        case _:
+            return None
+```
+"""
 
 from dataclasses import dataclass
 from datetime import datetime
@@ -8,133 +22,204 @@ from .fields import Object, field, optional
 
 @dataclass(frozen=True)
 class Device:
+    """A device's description of itself. The device chooses these texts, so escape them for display."""
+
     name: str
+    """The name that the owner sees in the list of devices, such as "Ann's phone"."""
     platform: str
+    """The type of app, such as "web" or "android"."""
     app_version: str
+    """The version of your app on the device, in the app's own format."""
 
 
 @dataclass(frozen=True)
 class EventSession(Device):
+    """A session, with the description of its device."""
+
     id: str
+    """32 hexadecimal digits, as `kindred_server.Backend.sign_out` takes them."""
     role: str
     """Either "primary" or "companion"."""
 
 
 @dataclass(frozen=True)
 class Actor:
-    """The author of a change: a "session" with an id, a "backend" with a name and reason, or a named "operator"."""
+    """The authenticated author of a change."""
 
     type: str
+    """One of "session" (a device of the account), "backend" (a call of the backend API) and "operator"."""
     id: str | None
+    """The id of the session that acted. It is None for a backend or an operator."""
     name: str | None
+    """The name of the backend's key or of the operator. It is None for a session."""
     reason: str | None
+    """The code that the backend passed, such as "password_changed". It is None for a session or an operator."""
 
 
 @dataclass(frozen=True)
 class Event:
-    """An event may arrive more than once, with the same `id`. One of an unknown `type` has no subclass."""
+    """The base of all events. An event whose type is newer than this package is a plain `Event`."""
 
     id: str
+    """The same in every delivery. An event may arrive more than once, so use this to skip repeats."""
     type: str
+    """The name by which a webhook's configuration selects the event, such as "session.linked"."""
     timestamp: datetime
+    """When the event happened, by the clock of the shard's leader. Its time zone is UTC."""
     data: Object
     """The fields as they were sent, including unknown ones."""
 
 
 @dataclass(frozen=True)
 class Gap(Event):
-    """Events up to `timestamp` are missing."""
+    """Events up to `timestamp` are missing ("events.gap"). If you keep a copy of any sessions, list them again."""
 
     reason: str
-    """Either "expired" or "rolled_back"."""
+    """Why the events are missing.
+
+    - "expired": the consumer fell further behind than the cluster keeps events.
+    - "rolled_back": a restore or a disaster recovery may have undone changes. Repeat your recent sign-outs,
+      revocations, locks and deletions.
+    """
 
 
 @dataclass(frozen=True)
 class AccountEvent(Event):
+    """The base of the events that concern one account."""
+
     account: str
-    """Spelled like `Session.account`."""
+    """The account's id, spelled like `kindred_server.Session.account`."""
     sequence: int
-    """Orders the events of one account."""
+    """Rises with each event of the account. Use it to order events, because retries can reorder deliveries."""
 
     @property
     def generation(self) -> int | None:
-        """Like `Session.generation`. Events from before cluster version 4 have none."""
+        """Like `kindred_server.Session.generation`. It is None if the cluster recorded none.
+
+        If deleted ids are reused, ignore an event whose generation is lower than the one stored with your data.
+        """
         return optional(self.data, "generation", int)
 
 
 @dataclass(frozen=True)
 class MembershipEvent(AccountEvent):
+    """The base of the events that change an account's set of sessions."""
+
     set_version: int
+    """The version of the session set after the change."""
 
 
 @dataclass(frozen=True)
 class AccountRegistered(MembershipEvent):
+    """A device has created the account ("account.registered")."""
+
     session: EventSession
+    """The account's first primary."""
 
 
 @dataclass(frozen=True)
 class AccountDeleted(MembershipEvent):
+    """The account was erased ("account.deleted"). Each of its sessions has a `SessionEnded` before this event."""
+
     actor: Actor
+    """Who deleted the account."""
 
 
 @dataclass(frozen=True)
 class AccountLocked(AccountEvent):
+    """Links and token renewals are now refused ("account.locked"). It needs `events.locks = true` on the nodes."""
+
     actor: Actor
+    """The backend or operator that locked the account."""
 
 
 @dataclass(frozen=True)
 class AccountUnlocked(AccountEvent):
+    """A lock was lifted ("account.unlocked"). It needs `events.locks = true` on the nodes."""
+
     actor: Actor
+    """The backend or operator that lifted the lock."""
 
 
 @dataclass(frozen=True)
 class SessionLinked(MembershipEvent):
+    """A companion was added ("session.linked"). Tell the owner, who can unlink a device that is not theirs."""
+
     session: EventSession
+    """The new companion."""
     approver: str | None
+    """The id of the session that approved the link. It is None for a readmission after a disaster recovery."""
 
 
 @dataclass(frozen=True)
 class SessionEnded(MembershipEvent):
+    """A session has ended for good ("session.ended")."""
+
     session: EventSession
+    """The session that has ended, which may be the primary."""
     reason: str
+    """The reason in the tombstone, such as "SELF_LOGOUT". A backend's own code is in `Actor.reason`."""
     actor: Actor
+    """Who ended the session."""
 
 
 @dataclass(frozen=True)
 class PrimaryReplaced(MembershipEvent):
+    """Another device has become the primary, for example by an account recovery ("primary.replaced")."""
+
     session: EventSession
     """The new primary."""
 
 
 @dataclass(frozen=True)
 class RecoveryStarted(AccountEvent):
+    """A new device asks to become the primary ("recovery.started"). The request replaces any pending one.
+
+    The waiting period protects only an owner who is told, so send a push message or an email unless `wait_ms` is 0.
+    """
+
     recovery: str
+    """The recovery's id, as `kindred_server.Backend.cancel_recovery` takes it."""
     device: Device
+    """The device that would become the primary."""
     end_companions: bool
+    """Whether completing the recovery also ends all companions."""
     wait_ms: int
+    """How long the account's devices can object. It is 0 for an ordinary login, such as one after a logout."""
 
 
 @dataclass(frozen=True)
 class RecoveryCancelled(AccountEvent):
+    """A recovery will not complete, for example after an objection or a lock ("recovery.cancelled")."""
+
     recovery: str
+    """The same id as in `RecoveryStarted.recovery`."""
     actor: Actor
+    """Who objected, or made the change that cancelled the recovery."""
 
 
 @dataclass(frozen=True)
 class LinkRequested(AccountEvent):
+    """A device shows a code for the owner to type ("link.requested"). Anyone who knows the account's id can ask."""
+
     device: Device
+    """The device that asks to be linked."""
     location: str
+    """The device's network or place, as its gateway saw it. It may be empty."""
 
 
 @dataclass(frozen=True)
 class HandoffStalled(AccountEvent):
+    """One side of a history handoff is silent ("handoff.stalled"). A push message can wake its app."""
+
     session_id: str
+    """The session of the companion that receives the history."""
     side: str
     """The silent side, either "source" or "companion"."""
 
 
 def parse_event(source: Object) -> Event:
-    """Raises ValueError if an event of a known type lacks a field."""
+    """@private Raises ValueError if an event of a known type lacks a field."""
     kind, data = field(source, "type", str), field(source, "data", dict)
     event = (field(source, "id", str), kind, datetime.fromisoformat(field(source, "timestamp", str)), data)
 

@@ -18,18 +18,31 @@ from .shared_replay import IsFirstUse, SharedReplayCache
 
 
 class Kindred:
-    """Follows the cluster's keys and revocations for `KindredMiddleware`. Create one for each process.
+    """Follows the cluster's keys and revocations, so that `KindredMiddleware` can check requests in this process.
+
+    Create one for each process.
+
+    ```python
+    from kindred_server import Backend, Kindred
+
+    backend = Backend("https://kindred.internal:7404", ca="/etc/kindred/ca.pem")
+    kindred = Kindred(backend, public_url="https://chat.example/api")
+    ```
 
     Args:
         backend: The client of the backend API. By default it is configured by the environment.
-        public_url: The URLs at which devices reach the app, such as https://chat.example/api. By default, a proof must
+        public_url: The URLs at which devices reach the app. Set it behind a proxy, because by default a DPoP proof must
             name the request's own scheme and Host.
         require_dpop: False also accepts bearer tokens over HTTP, so that a copied token works.
         enforce_locks: True refuses the tokens, and closes the WebSockets, of a locked account.
         nonce_key: A secret of at least 32 bytes. Processes that share it accept each other's DPoP nonces. By default
-            the cluster supplies it.
+            the cluster supplies one for each name of a backend key.
         is_first_use: A replay cache for all processes. Without it, each accepts a captured request once. This async
-            function atomically stores an id for a number of milliseconds, and returns whether the id is new.
+            function atomically stores an id for a number of milliseconds, and returns whether the id is new. If it
+            raises an exception or takes over 2 s, the request gets 503.
+
+    Raises:
+        ConfigurationError: A setting is missing or malformed. Only `start` finds out whether the nodes accept the key.
     """
 
     def __init__(
@@ -43,6 +56,7 @@ class Kindred:
         is_first_use: IsFirstUse | None = None,
     ) -> None:
         self.backend = backend or Backend()
+        """The client of the backend API, for calls such as `Backend.revoke_access`."""
         if is_first_use is not None and not callable(is_first_use):
             raise ConfigurationError("is_first_use must be an async function of an id and a time in milliseconds")
         own_key = hmac.digest(self.backend.nodes.key.encode(), b"kindred/dpop-nonce/v1", "sha256")
@@ -59,19 +73,41 @@ class Kindred:
 
     @property
     def is_ready(self) -> bool:
-        """Whether the sessions of at least one region are accepted. It stays true for 24 hours of an outage."""
+        """Whether the sessions of at least one region are accepted. It stays true for 24 hours of an outage.
+
+        Read it in an async readiness probe. On the event loop, it also starts an instance that has not yet started.
+        """
         # A mounted app gets no lifespan, and no request until it is ready.
         self._follower.begin_if_new()
         return self._state.is_ready
 
     @property
     def revocations_age_ms(self) -> int | None:
-        """How old the revocations are by which sessions are accepted; None before the first have arrived."""
+        """The age of this process's copy of the revocations, or None before the first has arrived.
+
+        Export it as a metric. A session that has ended within this time may still be accepted.
+        """
         return self._state.age_ms
 
     @contextmanager
     def watch_session(self, session: Session) -> Iterator[asyncio.Event]:
-        """For a streamed response. The event is set when the session ends, or is no longer accepted."""
+        """Yields an event that is set when the session ends, is suspended or can no longer be checked.
+
+        The middleware checks a request only when it arrives, so use this to end a streamed response. A WebSocket does
+        not need it.
+
+        ```python
+        import asyncio
+        from collections.abc import AsyncIterator
+        from kindred_server import Kindred, Session
+
+        async def ticks(kindred: Kindred, session: Session) -> AsyncIterator[str]:
+            with kindred.watch_session(session) as refused:
+                while not refused.is_set():
+                    yield "tick"
+                    await asyncio.sleep(1)
+        ```
+        """
         refused = asyncio.Event()
         if self._state.recheck(session):
             refused.set()
@@ -96,6 +132,6 @@ class Kindred:
         await self._follower.stop()
 
     async def checker(self) -> Checker:
-        """For the middleware: like `start`, but a wrong configuration only leaves the checks undetermined."""
+        """@private For the middleware: like `start`, but a wrong configuration only leaves the checks undetermined."""
         await self._follower.start()
         return self._checker

@@ -18,7 +18,32 @@ _TOLERANCE_S = 300
 
 
 def verify_webhook(body: bytes, headers: Mapping[str, str], secret: str | None = None) -> Event:
-    """Returns the event in a request's raw body, or raises WebhookError. `secret` defaults to the environment's."""
+    """Verifies a delivery's signature and time, and returns its event. With ASGI, use `WebhookApp`.
+
+    It does not recognize a repeated delivery. Compare `Event.id` for that.
+
+    ```python
+    from kindred_server import WebhookError, verify_webhook
+
+    def receive(body: bytes, headers: dict[str, str]) -> int:
+        try:
+            event = verify_webhook(body, headers)
+        except WebhookError:
+            return 400
+        print(event.id, event.type)
+        return 200
+    ```
+
+    Args:
+        body: The request's raw bytes. JSON that was parsed and written again no longer matches the signature.
+        headers: The request's headers, with names in any case.
+        secret: The endpoint's secret, or the text of its secret file, which has several secrets during a rotation. It
+            defaults to `KINDRED_WEBHOOK_SECRET`.
+
+    Raises:
+        WebhookError: The signature is wrong, the time is over 5 minutes from this clock, or the body is not an event.
+        ConfigurationError: The secret is missing or malformed.
+    """
     return WebhookVerifier(secret).verify(body, headers)
 
 

@@ -15,7 +15,23 @@ _CHECKED_BY = "kindred.checked_by"
 
 
 def session_of(connection: Mapping[str, Any]) -> Session:
-    """The session of an ASGI scope, or of a Request or WebSocket of Starlette or FastAPI."""
+    """Returns the session that `KindredMiddleware` has accepted.
+
+    ```python
+    from fastapi import HTTPException, Request
+    from kindred_server import session_of
+
+    def require_primary(request: Request) -> None:
+        if session_of(request).role != "primary":
+            raise HTTPException(403, "Use your phone for this.")
+    ```
+
+    Args:
+        connection: An ASGI scope, or a Request or WebSocket of Starlette or FastAPI.
+
+    Raises:
+        ConfigurationError: The request was not checked, because its path is exempt or the middleware is missing.
+    """
     session = connection.get("kindred")
     if not isinstance(session, Session):
         raise ConfigurationError("the request was not checked; add KindredMiddleware, and do not exempt this path")
@@ -23,11 +39,29 @@ def session_of(connection: Mapping[str, Any]) -> Session:
 
 
 class KindredMiddleware:
-    """Checks every request and WebSocket. The lifespan of the app, or else its first request, starts `kindred`.
+    """ASGI middleware that admits only requests and WebSockets with a valid session.
+
+    It answers 401 to a bad token or proof and to an ended session, 403 to a suspended session, and 503 if it cannot
+    tell. It closes a WebSocket when its session ends. It does not check what the account may do in your app, and a DPoP
+    proof does not cover the query or the body.
+
+    ```python
+    from fastapi import FastAPI, Request
+    from kindred_server import Kindred, KindredMiddleware, session_of
+
+    app = FastAPI()
+    app.add_middleware(KindredMiddleware, Kindred(), exempt=["/health", "/static/*"])
+
+    @app.get("/me")
+    async def me(request: Request) -> str:
+        return session_of(request).account
+    ```
 
     Args:
-        exempt: The paths that need no session, relative to the server's root path. A final `*` matches any rest. It
-            may also be a function of the ASGI scope.
+        app: The ASGI app to guard. `add_middleware` passes it for you.
+        kindred: This process's instance. The lifespan of the app, or else its first request, starts it.
+        exempt: The paths that need no session, relative to the server's root path. A final `*` matches any rest. It may
+            also be a function of the ASGI scope.
         subprotocols: The WebSocket subprotocols of the app. The middleware completes the upgrade before the app runs,
             so it has to select one.
     """

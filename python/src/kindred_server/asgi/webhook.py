@@ -16,8 +16,28 @@ _log = logging.getLogger("kindred_server")
 class WebhookApp:
     """An ASGI app that passes each verified event to `handler`. Exempt its path from `KindredMiddleware`.
 
-    If the handler raises an exception or takes over 15 s, the cluster sends the event again. The handler runs on the
-    event loop. `secret` defaults to KINDRED_WEBHOOK_SECRET.
+    It answers 200 once the handler has returned, 400 if `verify_webhook` would refuse the delivery, and 413 if the body
+    has over 256 KiB.
+
+    ```python
+    from kindred_server import Event, WebhookApp, events
+    from starlette.applications import Starlette
+    from starlette.routing import Route
+
+    async def notify(event: Event) -> None:
+        if isinstance(event, events.SessionEnded):
+            print(event.session.id, event.reason)
+
+    app = Starlette(routes=[Route("/webhook", WebhookApp(notify))])
+    ```
+
+    Args:
+        handler: A plain or async function. It runs on the event loop, so it must not block. If it raises an exception
+            or takes over 15 s, the cluster sends the event again.
+        secret: As for `verify_webhook`. It defaults to `KINDRED_WEBHOOK_SECRET`.
+
+    Raises:
+        ConfigurationError: The secret is missing or malformed.
     """
 
     def __init__(self, handler: Callable[[Event], Awaitable[object] | None], secret: str | None = None) -> None:

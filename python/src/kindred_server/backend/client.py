@@ -17,10 +17,12 @@ T = TypeVar("T")
 
 @dataclass(frozen=True)
 class SessionInfo(EventSession):
-    """A live session. Times are milliseconds since the Unix epoch."""
+    """A live session in a `SessionList`."""
 
     linked_at_ms: int
+    """When the session began, in milliseconds since the Unix epoch."""
     last_seen_at_ms: int
+    """When the device was last seen, in milliseconds since the Unix epoch. It is accurate to a day."""
 
 
 @dataclass(frozen=True)
@@ -28,46 +30,85 @@ class RecoveryInfo(Device):
     """A new device's request to replace the primary without its key."""
 
     id: str
+    """32 hexadecimal digits, as `Backend.cancel_recovery` takes them."""
     end_companions: bool
+    """Whether completing the recovery also ends all companions."""
     started_at_ms: int
+    """When the new device asked, in milliseconds since the Unix epoch."""
     ready_in_ms: int
-    """The rest of the waiting period."""
+    """The rest of the waiting period. It is 0 once the new device can complete the recovery."""
 
 
 @dataclass(frozen=True)
 class SessionList:
+    """The state of an account, as `Backend.list_sessions` returns it."""
+
     locked: bool
+    """Whether `Backend.lock` or an operator has locked the account."""
     sessions: list[SessionInfo]
+    """The live sessions, oldest first."""
     recovery: RecoveryInfo | None = None
+    """The pending account recovery, or None."""
     generation: int | None = dataclasses.field(default=None, compare=False)
-    """Like `Session.generation`. A node of release 0.3.0 sends none."""
+    """Like `Session.generation`. It is None if the node sends none."""
 
 
 class Backend:
-    """Calls the backend API. Each call raises BackendError if it fails, and is safe to repeat.
+    """Calls the backend API. An instance needs no closing, and works in any event loop.
 
-    A `reason` is the app's own code for the audit trail: 1 to 32 of `a-z 0-9 _ . -`, such as password_changed.
+    ```python
+    from kindred_server import Backend
+
+    async def print_devices(account: str) -> None:
+        listed = await Backend().list_sessions(account)
+        for session in listed.sessions:
+            print(session.id, session.role, session.name)
+    ```
+
+    These rules apply to all calls:
+
+    - `account` is the id as your app knows it, in 1 to 64 bytes of UTF-8.
+    - `reason` is your own code for the audit trail, in 1 to 32 characters from `a-z 0-9 _ . -`.
+    - A failed call raises `BackendError`, and is safe to repeat.
+    - A call tries the next URL if it cannot connect, and waits 30 s for a reply. It never resends a change that a node
+      may have received.
 
     Args:
-        url: The nodes' backend listeners, as a list or separated by commas. It defaults to KINDRED_BACKEND_URL.
-        key: A key from the nodes' backend.keys file. It defaults to KINDRED_BACKEND_KEY.
+        url: The nodes' backend listeners, as a list or separated by commas. It defaults to `KINDRED_BACKEND_URL`.
+        key: A key from the nodes' `backend.keys` file. It defaults to `KINDRED_BACKEND_KEY`.
         ca: The path of a PEM file with a private CA, or a TLS context. It defaults to the system's CAs.
+
+    Raises:
+        ConfigurationError: The URL or the key is missing or malformed, or `ca` cannot be read.
     """
 
     def __init__(self, url: str | Iterable[str] | None = None, key: str | None = None, *, ca: Trust = None) -> None:
         self.nodes = Nodes(url, key, ca)
+        """@private The transport, which `Kindred` shares."""
         self._first = 0
 
     async def list_sessions(self, account: str) -> SessionList:
+        """Returns the live sessions and the pending recovery. An unknown account fails with `ACCOUNT_NOT_FOUND`."""
         return await self._call("list-sessions", {"account": account}, _session_list, is_read=True)
 
     async def sign_out(self, account: str, session: str, *, reason: str, compromised: bool = False) -> list[str]:
-        """Ends one session. Returns the ids that this call has ended, which is none if it had already ended."""
+        """Ends one session. Returns a list with its id, or an empty list if it had already ended.
+
+        Pass `compromised=True` for a stolen device. Otherwise ending the primary counts as the owner's logout, and the
+        next login becomes the primary without a waiting period.
+        """
         body = {"account": account, "session": session, "reason": reason, "compromised": compromised}
         return await self._call("sign-out", body, _ended)
 
     async def sign_out_all(self, account: str, *, reason: str, keep_primary: bool = False) -> list[str]:
-        """Returns the ids that this call has ended. A repeated call also ends sessions that were linked in between."""
+        """Ends all sessions, voids earlier logins and cancels a pending recovery. Returns the ids that it has ended.
+
+        The next login becomes the primary **without a waiting period**, so verify the owner first. With
+        `keep_primary=True`, the primary and the waiting period stay.
+
+        A repeated call also ends sessions that were linked in between. During an incident in the account's home region,
+        the call fails with `INCIDENT_FROZEN`.
+        """
         body = {"account": account, "reason": reason, "keep_primary": keep_primary}
         return await self._call("sign-out-all", body, _ended)
 
@@ -76,27 +117,69 @@ class Backend:
 
         It voids earlier logins, cancels a pending recovery and ends all companions. It keeps the primary, needs no
         account and works during an incident.
+
+        ```python
+        import asyncio
+        from kindred_server import Backend, BackendError
+
+        async def after_password_change(backend: Backend, account: str) -> list[str]:
+            while True:
+                try:
+                    return await backend.revoke_access(account, reason="password_changed")
+                except BackendError as error:
+                    if not error.retryable:
+                        raise
+                    await asyncio.sleep((error.retry_after_ms or 1000) / 1000)
+        ```
         """
         return await self._call("revoke-access", {"account": account, "reason": reason}, _ended)
 
     async def cancel_recovery(self, account: str, recovery: str, *, reason: str) -> bool:
-        """Objects on the owner's behalf. Returns False if the recovery had completed, expired or been replaced."""
+        """Objects on the owner's behalf. Returns False if the recovery had completed, expired or been replaced.
+
+        `recovery` is the id from `RecoveryInfo` or `kindred_server.events.RecoveryStarted`.
+        """
         body = {"account": account, "recovery": recovery, "reason": reason}
         return await self._call("cancel-recovery", body, lambda reply: field(reply, "cancelled", bool))
 
     async def lock(self, account: str, *, reason: str) -> None:
-        """Locks the account. It ends no session, and token checks see it only with `enforce_locks`."""
+        """Refuses the account's logins, links and token renewals until `unlock`, and cancels a pending recovery.
+
+        No session ends. Issued tokens keep working until they expire, unless `Kindred` has `enforce_locks=True`.
+        """
         await self._call("lock", {"account": account, "reason": reason}, dict)
 
     async def unlock(self, account: str, *, reason: str) -> None:
+        """Lifts a lock. The account's devices have kept their sessions, and can renew their tokens again."""
         await self._call("unlock", {"account": account, "reason": reason}, dict)
 
     async def delete_account(self, account: str, *, reason: str) -> list[str]:
-        """Returns the ids of the sessions that this call has ended."""
+        """Ends all sessions and erases the account for good. Returns the ids of the sessions that it has ended.
+
+        The id can register again only if the nodes have `accounts.reuse_deleted_ids`. During an incident in the
+        account's home region, the call fails with `INCIDENT_FROZEN`.
+        """
         return await self._call("delete-account", {"account": account, "reason": reason}, _ended)
 
     def events(self, *, cursor: str | None = None, since_ms: int | None = None) -> EventStream:
-        """The events of all accounts after `cursor`, or else from the Unix time `since_ms`, or else from now."""
+        """Returns the events of all accounts. Without an argument, the stream begins at the present.
+
+        ```python
+        from pathlib import Path
+        from kindred_server import Backend
+
+        async def consume(backend: Backend, saved: Path) -> None:
+            stream = backend.events(cursor=saved.read_text() if saved.exists() else None)
+            async for event in stream:
+                print(event.id, event.type)
+                if stream.cursor is not None:
+                    saved.write_text(stream.cursor)
+        ```
+
+        Args:
+            cursor: An earlier stream's `EventStream.cursor`, after which to resume. It takes precedence.
+            since_ms: The time at which to begin, in milliseconds since the Unix epoch.
+        """
         return EventStream(self.nodes, cursor, since_ms)
 
     async def _call(self, name: str, body: Object, read: Callable[[Object], T], is_read: bool = False) -> T:

@@ -15,17 +15,21 @@ _log = logging.getLogger("kindred_server")
 
 
 class EventStream:
-    """An endless async iterable of events, which reconnects by itself. It may repeat events after a reconnection.
+    """The endless async iterable that `Backend.events` returns. It reconnects by itself, and may then repeat events.
 
-    It raises BackendError only if retrying cannot help, as with a wrong key or cursor. Another iteration resumes at
+    It raises `BackendError` only if retrying cannot help, as with a wrong key or cursor. Another iteration resumes at
     `cursor`.
     """
 
     def __init__(self, nodes: Nodes, cursor: str | None, since_ms: int | None) -> None:
+        """@private Apps call `Backend.events`."""
         self._nodes = nodes
         self._since_ms = since_ms
         self.cursor = cursor
-        """Save this to resume later. It covers only events that the loop has finished with."""
+        """Save this to resume later. It covers only events that the loop has finished with.
+
+        In a stream that began without a cursor, it is None until the node has sent one.
+        """
 
     async def __aiter__(self) -> AsyncGenerator[Event, None]:
         urls, backoff = self._nodes.urls, Backoff()

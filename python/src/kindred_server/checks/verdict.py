@@ -13,18 +13,21 @@ Verdict = Literal["NO_TOKEN", "PROOF_INVALID", "MALFORMED", "STALE", "SIGNED_OUT
 
 @dataclass(frozen=True)
 class Session:
-    """The session of a valid request."""
+    """The session of a valid request, as `session_of` returns it."""
 
     account: str
     """The id as the app knows it. Bytes that are not UTF-8 become lone surrogates, so that ids never collide."""
     id: str
-    """32 hexadecimal digits."""
+    """32 hexadecimal digits, as `Backend.sign_out` takes them."""
     role: Role | None
-    """None if a node of release 0.2.0 or earlier issued the token."""
+    """Whether the device is the account's primary or a companion. It is None if the token does not say."""
     generation: int | None = field(default=None, compare=False, kw_only=True)
-    """Tells apart the accounts of a reused id. It is 0 for the first. Tokens from before release 0.4.0 have none."""
+    """Tells apart the accounts of an id that was deleted and registered again.
+
+    It is 0 for the first account, greater for each later one, and None if the token does not say.
+    """
     auth_epoch: int = field(default=0, compare=False, kw_only=True, repr=False)
-    """Dates the token, so that a later lock can end a WebSocket or a watch."""
+    """The account's epoch when the token was issued. The package uses it to recognize tokens from before a lock."""
 
 
 class Refusal(Exception):
