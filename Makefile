@@ -17,7 +17,7 @@ unexport CDPATH
 
 # Setup runs while this file is read, because the variables below depend on its results.
 ifneq ($(filter-out help,$(MAKECMDGOALS)),)
-SETUP := $(if $(filter test test-% %-test check check-% conformance example web dist,$(MAKECMDGOALS)),tests)
+SETUP := $(if $(filter test test-% %-test check check-% conformance example web dist site book screenshots,$(MAKECMDGOALS)),tests)
 ifneq ($(shell scripts/setup $(SETUP) >&2 && echo ok),ok)
 $(error scripts/setup failed)
 endif
@@ -38,6 +38,8 @@ DEBUG_DIR := $(CARGO_TARGET_DIR)/debug
 RELEASE_DIR := $(CARGO_TARGET_DIR)/release
 KINDRED := $(DEBUG_DIR)/kindred
 SIM := $(DEBUG_DIR)/sim
+API_DIR := $(CARGO_TARGET_DIR)/api
+DOCUMENTED_CRATES := client core wire
 LINTED_SCRIPTS := scripts/build-previous scripts/check-protos scripts/write-fixtures \
 	scripts/dist scripts/package scripts/release scripts/rocksdb scripts/tool scripts/fuzz deploy/runbook/recover \
 	scripts/local-kubernetes scripts/version scripts/image scripts/sim scripts/run-suites scripts/affected \
@@ -48,12 +50,12 @@ SHARED := --package kindred --package kindred-tests
 NEXTEST = "$$(scripts/tool cargo-nextest)" nextest run
 LINTED_PYTHON := $(wildcard tests/backend tests/deploy tests/image tests/kubernetes) scripts/check-rust-api
 NPM_PACKAGES := sdk/node_modules/.package-lock.json web/node_modules/.package-lock.json \
-	examples/login/node_modules/.package-lock.json
+	examples/login/node_modules/.package-lock.json site/node_modules/.package-lock.json
 # The releases with which every later commit stays compatible, as VERSION=COMMIT.
 RELEASES := 0.1.0=f484e6e 0.2.0=4275f00d 0.3.0=6d76876b
 SLOW_SUITES := $(shell awk '/^[a-z]/ { print $$1 }' tests/slow-suites.txt)
 # These do not depend on real time, so they run beside the others at a low priority.
-COMPUTING_SUITES := sim-smoke test-deploy check-%
+COMPUTING_SUITES := sim-smoke test-deploy test-site check-%
 RELEASE_SUITES := upgrade-test kubernetes-test test-firefox package dist image-test sim-mutants
 BENCH_RESULTS := bench-results
 RUNS ?= 20
@@ -69,7 +71,7 @@ SCENARIO ?= default
 .PHONY: $(shell grep -oE '^[a-z-]+:' Makefile | tr -d :)
 
 example conformance test-android test-backend test-conformance test-deploy test-example test-firefox test-sdk \
-	test-waits test-web: export KINDRED_BIN := $(KINDRED)
+	test-waits test-web screenshots: export KINDRED_BIN := $(KINDRED)
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' Makefile | sed -E 's/^([a-z-]+):.*## /  make \1\t/' | expand -t 27
@@ -106,7 +108,7 @@ release: ## build all programs optimized and self-contained
 	@scripts/release
 
 # image-tools comes first, so that a machine that cannot build images fails before the long compilation.
-dist: image-tools sdk/node_modules/.package-lock.json release ## write the archive, image, chart, packages and checksums to dist/; needs root
+dist: image-tools site release ## write the archive, image, chart, packages, site and checksums to dist/; needs root
 	@scripts/dist "$(RELEASE_DIR)"
 
 image-tools:
@@ -204,12 +206,15 @@ test-conformance: build $(NPM_PACKAGES) ## test the conformance suite, and run i
 conformance: kindred sdk/node_modules/.package-lock.json ## run the conformance suite on a client (ADAPTER='command')
 	@tests/conformance/run $${ADAPTER:+--adapter "$$ADAPTER"}
 
+test-site: site ## test the site in Chromium: offline use, search, diagrams and the phone layout
+	@npm --prefix site test
+
 test-firefox: build $(NPM_PACKAGES) ## test the demo app in Firefox
 	@scripts/setup firefox
 	@KINDRED_BROWSER=firefox npm --prefix web test
 	@KINDRED_BROWSER=firefox npm --prefix web run test:slow
 
-check: check-python check-web ## run the formatters and linters, and buf breaking, without changing files
+check: check-python check-web check-site ## run the formatters and linters, and buf breaking, without changing files
 	@cargo fmt --all --check
 	@cargo clippy --workspace --all-targets -- -D warnings
 	@shellcheck $(LINTED_SCRIPTS)
@@ -236,6 +241,9 @@ check-python: ## run ruff and mypy
 check-web: $(NPM_PACKAGES) ## run ESLint and tsc, and check that the generated code and the app's bundle are current
 	@scripts/check-web
 
+check-site: site/node_modules/.package-lock.json ## check the manual's links, anchors, diagrams and sidebar
+	@npm --prefix site run --silent build -- --check
+
 check-android: ## run ktlint
 	@scripts/android check
 
@@ -248,6 +256,26 @@ web: $(NPM_PACKAGES) ## regenerate the SDK's protobuf code and the demo app's bu
 
 references: ## regenerate the tables of docs/reference from the code
 	@UPDATE_REFERENCES=1 cargo test --quiet --workspace --bin kindred references
+
+site: sdk/node_modules/.package-lock.json site/node_modules/.package-lock.json rustdoc ## write the manual and the API references to site/out
+	@rm -rf "$(API_DIR)" && mkdir "$(API_DIR)"
+	@cp -R "$(CARGO_TARGET_DIR)/doc" "$(API_DIR)/rust"
+	@npm --prefix sdk run docs -- --out "$(API_DIR)/typescript"
+	@scripts/python-package docs "$(API_DIR)/python"
+	@npm --prefix site run --silent build -- --api "$(API_DIR)"
+
+book: site/node_modules/.package-lock.json ## like site, but in seconds, because it omits the API references
+	@npm --prefix site run --silent build
+
+# The first line is the build of check-api. rustdoc links to another crate only if that crate's directory exists, and
+# Cargo deletes the directory while it documents the crate, so the crates take turns.
+rustdoc:
+	@cargo check --package kindred-client
+	@rm -rf "$(CARGO_TARGET_DIR)/doc" && mkdir -p $(DOCUMENTED_CRATES:%="$(CARGO_TARGET_DIR)/doc/kindred_%")
+	@cargo doc --no-deps --jobs 1 $(DOCUMENTED_CRATES:%=--package kindred-%)
+
+screenshots: kindred $(NPM_PACKAGES) ## retake the pictures in docs/images on a local cluster
+	@cd web && node_modules/.bin/vitest run --config screenshots/vitest.config.ts
 
 tidy: ## run the repository lints
 	@cargo test --quiet --workspace --test tidy

@@ -1,0 +1,22 @@
+// What the scripts in theme/ use of the globals of mdBook and Mermaid.
+
+declare const path_to_root: string;
+
+declare const search: { doc_urls: string[] };
+
+interface SearchResult {
+  /** An index into `search.doc_urls`. */
+  ref: string;
+  score: number;
+}
+
+declare const elasticlunr: {
+  tokenizer(query: string): string[];
+  Index: { prototype: { search(query: string, options: object): SearchResult[] } };
+};
+
+declare const mermaid: {
+  initialize(configuration: object): void;
+  parse(code: string): Promise<unknown>;
+  render(id: string, code: string): Promise<{ svg: string }>;
+};

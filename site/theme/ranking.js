@@ -1,0 +1,31 @@
+// Reorders search results. mdBook has no weights for pages, and its scores favour the short sections of references.
+(() => {
+  /**
+   * The first match counts. Guides have the weight 1.
+   * @type {[RegExp, number][]}
+   */
+  const WEIGHTS = [
+    [/^CHANGELOG/, 0.1],
+    [/^reference\/(cli\/|grpc\/|http-api|chart-values|kotlin-api)/, 0.25],
+    [/^(CONTRIBUTING|testing)/, 0.4],
+    [/^(reference|design)\//, 0.6],
+  ];
+  /** Multiplies a section's score for each word of the query that it contains. */
+  const WORD_BOOST = 4;
+  const original = elasticlunr.Index.prototype.search;
+
+  /** @type {(query: string, options: object) => SearchResult[]} */
+  elasticlunr.Index.prototype.search = function (query, options) {
+    /** @param {string} words */
+    const find = (words) => original.call(this, words, options);
+    const sectionsByWord = elasticlunr.tokenizer(query).map((word) => new Set(find(word).map(({ ref }) => ref)));
+    const results = find(query);
+    for (const result of results) {
+      const url = search.doc_urls[Number(result.ref)] ?? '';
+      const weight = WEIGHTS.find(([pages]) => pages.test(url))?.[1] ?? 1;
+      const words = sectionsByWord.filter((sections) => sections.has(result.ref)).length;
+      result.score *= weight * WORD_BOOST ** words;
+    }
+    return results.sort((a, b) => b.score - a.score);
+  };
+})();
