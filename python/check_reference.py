@@ -19,6 +19,7 @@ ENTRY_POINTS = {
     "Kindred.watch_session",
     "KindredMiddleware",
     "WebhookApp",
+    "events",
     "session_of",
     "verify_webhook",
 }
@@ -28,9 +29,10 @@ def public_items(item: Doc[Any]) -> Iterator[Doc[Any]]:
     """Yields what pdoc shows, except for constructors, which the docstring of their class describes."""
     yield item
     members = item.own_members if isinstance(item, Namespace) else []
-    for member in members:
+    submodules = item.submodules if isinstance(item, Module) else []
+    for member in [*members, *submodules]:
         if not member.name.startswith("_") and "@private" not in member.docstring:
-            yield from public_items(Module(member.obj) if isinstance(member, Module) else member)
+            yield from public_items(member)
 
 
 def own_docstring(item: Doc[Any]) -> str:
