@@ -1,29 +1,8 @@
 // An app made of the README's code blocks, which `scripts/android test` puts beside this file in an empty project.
 
-import io.kindred.android.DeviceKeys
 import io.kindred.android.Kindred
 import kotlinx.coroutines.runBlocking
 import java.io.File
-import java.security.KeyPair
-import java.security.KeyPairGenerator
-import java.security.PrivateKey
-import java.security.spec.ECGenParameterSpec
-
-/** Stands in for the README's Keystore keys, which compile here but run only on Android. */
-class MemoryKeys : DeviceKeys {
-    private val keys = mutableMapOf<String, PrivateKey>()
-
-    override fun create(alias: String): KeyPair {
-        val generator = KeyPairGenerator.getInstance("EC").apply { initialize(ECGenParameterSpec("secp256r1")) }
-        return generator.genKeyPair().also { keys[alias] = it.private }
-    }
-
-    override fun load(alias: String): PrivateKey? = keys[alias]
-
-    override fun delete(alias: String) {
-        keys.remove(alias)
-    }
-}
 
 /** Answers the QR code of a new `kindred companion`, and returns the result of `link` and the companion's output. */
 suspend fun answer(kindred: Kindred, command: List<String>, name: String, approves: Boolean): Pair<String?, String> {

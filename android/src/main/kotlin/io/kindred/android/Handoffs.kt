@@ -11,12 +11,29 @@ import kotlin.time.Duration
 /** The source side of history handoffs. Kindred tracks the transfer, and the app moves the bytes. */
 public class Handoffs internal constructor(private val client: Client) {
     /**
-     * Sends history to a companion, or continues this device's open handoff if that has the same manifest. It outlasts
-     * outages, and returns the final status, or the current one if another source or attempt has the handoff. After a
-     * cancellation or an exception, the handoff stays open for the next call.
+     * Sends history to a companion, and returns the final status. It keeps trying through outages.
      *
+     * After a cancellation or an exception, the handoff stays open. A later call with the same manifest continues it.
+     * If another source or attempt has the handoff, the call returns the current status instead.
+     *
+     * ```kotlin
+     * suspend fun sendHistory(
+     *     kindred: Kindred,
+     *     companion: String,
+     *     chunks: List<ByteArray>,
+     *     upload: suspend (Int, ByteArray) -> Unit,
+     * ): Boolean {
+     *     val status = kindred.handoffs.send(companion, Manifest(chunks.size)) { index ->
+     *         upload(index, chunks[index])
+     *     }
+     *     return status.state == HandoffStatus.State.COMPLETED
+     * }
+     * ```
+     *
+     * @param companion The session id that [LinkRequest.approve] has returned.
+     * @param onProgress Called with the first status, and when it changes.
      * @param sendChunk Makes a chunk available to the companion. It is called in order, from the first chunk that the
-     *   companion has not acknowledged.
+     *   companion has not acknowledged. Indexes start at 0.
      */
     public suspend fun send(
         companion: String,
@@ -37,9 +54,11 @@ public class Handoffs internal constructor(private val client: Client) {
 }
 
 /**
- * @property chunks 1 to 65,536.
- * @property totalBytes Informational.
- * @property references Tell the companion where to fetch the chunks; at most 256, of at most 16 KiB in all.
+ * Describes the history that [Handoffs.send] offers to a companion.
+ *
+ * @property chunks The number of chunks, from 1 to 65,536.
+ * @property totalBytes The size of all chunks, for information only.
+ * @property references Tell the companion where to fetch the chunks. There may be 256, of at most 16 KiB in all.
  */
 public class Manifest(
     public val chunks: Int,
@@ -47,7 +66,13 @@ public class Manifest(
     public val references: List<ByteArray> = emptyList(),
 )
 
-/** Each is 1 s to 24 h. Null selects the cluster's default: 20 s, 120 s and 1 h. */
+/**
+ * The time limits of a handoff. Each is 1 s to 24 h, and null selects the default.
+ *
+ * @property firstHeartbeat The time within which each side must send its first heartbeat. The default is 20 s.
+ * @property stall The silence after which a side has stalled the handoff. The default is 120 s.
+ * @property total The time after which the handoff expires. The default is 1 h.
+ */
 public data class HandoffTimeouts(
     val firstHeartbeat: Duration? = null,
     val stall: Duration? = null,
@@ -55,7 +80,16 @@ public data class HandoffTimeouts(
 )
 
 /**
- * @property stall Set while the handoff does not progress.
+ * The progress of a handoff.
+ *
+ * @property companion The id of the session that receives the history.
+ * @property source The id of the session that sends it.
+ * @property attempt Starts at 1, and rises each time that the handoff begins anew.
+ * @property state Whether the handoff is open, or how it has ended.
+ * @property chunks The number of chunks in the manifest.
+ * @property chunksSent How many chunks the source has made available.
+ * @property chunksAcked How many chunks the companion has stored. Use this for a progress bar.
+ * @property stall Why the handoff does not progress, or null if it does.
  * @property failure With [State.FAILED], the explanation of the side that gave up. It is untrusted text.
  */
 public data class HandoffStatus(
@@ -69,11 +103,46 @@ public data class HandoffStatus(
     val stall: Stall?,
     val failure: String?,
 ) {
-    /** [UNKNOWN] means that the handoff ended so long ago that the cluster has removed it. */
-    public enum class State { TRANSFERRING, COMPLETED, SKIPPED, FAILED, EXPIRED, UNKNOWN }
+    /**
+     * The state of a handoff. A stalled handoff is still [TRANSFERRING], and continues when the silent side returns.
+     */
+    public enum class State {
+        /** The handoff has begun and not ended. */
+        TRANSFERRING,
 
-    public enum class Party { SOURCE, COMPANION, SERVER }
+        /** The companion has acknowledged every chunk. */
+        COMPLETED,
 
-    /** [owner] is the party that has to act, and [advice] is the next step for the user in English. */
+        /** The companion chose to continue without history. */
+        SKIPPED,
+
+        /** One side gave up, or its session ended. */
+        FAILED,
+
+        /** [HandoffTimeouts.total] has passed. */
+        EXPIRED,
+
+        /** The handoff ended so long ago that the cluster has removed it. */
+        UNKNOWN,
+    }
+
+    /** A participant in a handoff. */
+    public enum class Party {
+        /** The device that sends the history. */
+        SOURCE,
+
+        /** The device that receives the history. */
+        COMPANION,
+
+        /** Kindred itself. The handoff continues when the service is back. */
+        SERVER,
+    }
+
+    /**
+     * Why a handoff does not progress.
+     *
+     * @property owner The party that has to act.
+     * @property advice The next step for the user, in English.
+     */
     public data class Stall(val owner: Party, val advice: String)
 }

@@ -43,13 +43,33 @@ import kotlin.time.Duration
 import kotlin.time.Duration.Companion.seconds
 
 /**
- * The primary device of one Kindred account. Its functions are main-safe and cancellable, call back in the caller's
- * context, and fail with a [KindredException]. It does no work of its own, so there is nothing to close.
+ * The primary device of one Kindred account. Create one instance per storage, and keep it for the life of the process.
+ *
+ * Its functions are main-safe and cancellable, call back in the caller's context, and fail with a [KindredException].
+ * It does no work between calls, so there is nothing to close.
+ *
+ * ```kotlin
+ * import android.content.Context
+ * import android.os.Build
+ * import java.io.File
+ *
+ * fun createKindred(context: Context, keys: DeviceKeys) = Kindred(
+ *     url = "https://link.example.com",
+ *     keys = keys,
+ *     storage = FileStorage(File(context.noBackupFilesDir, "kindred")),
+ *     device = DeviceDescription(name = Build.MODEL, appVersion = "1.0"),
+ * )
+ * ```
  *
  * @param url The URL of the public gateway.
+ * @param keys Holds the device key, normally in the Android Keystore.
+ * @param storage Holds the session. Keep it out of backups, because a restored session would lack its key.
+ * @param device How this phone appears in the account's list of devices.
  * @param http The app's client, for its connections, proxy and certificates. Its interceptors must not replace the
  *   `Authorization` header of requests to the gateway.
+ * @param prompt Asked before each signature. With null, the library signs without asking.
  * @param clusterId The only cluster to sign for, in hexadecimal. By default it is the first one seen.
+ * @param timeout The initial deadline of calls, which must be positive.
  */
 public class Kindred(
     url: String,
@@ -80,6 +100,7 @@ public class Kindred(
             timeout = { this.timeout },
         )
 
+    /** Sends history to companions after they are linked. */
     public val handoffs: Handoffs = Handoffs(client)
 
     /** The stored state, and then each change. It needs no network. Only a call or [watch] learns of a sign-out. */
@@ -89,11 +110,21 @@ public class Kindred(
      * Makes this device the primary of [account], by registering or recovering it. After any failure or crash, call it
      * again. The wait for a recovery has no deadline, and a cancellation leaves the recovery pending.
      *
+     * ```kotlin
+     * suspend fun afterLogin(kindred: Kindred, userId: String, idToken: String): Session =
+     *     kindred.signIn(userId, ownerToken = idToken) { recovery ->
+     *         println("Enter ${recovery.checkCode} on your old phone, or wait.")
+     *     }
+     * ```
+     *
+     * @param account The user's id in your login, in 1 to 64 bytes of UTF-8. By default it must be the JWT's `sub`.
      * @param ownerToken A JWT from the operator's identity provider. Open registration needs none.
      * @param endCompanions Whether a recovery also ends all companions. Null keeps them, or keeps the choice of the
      *   pending recovery. Another choice starts the waiting period again.
      * @param confirmIncident After [KindredException.IncidentOpen], the incident that the user has confirmed.
      * @param onWaiting Called if the recovery cannot complete at once. Show its check code and when it will be ready.
+     * @throws KindredException.Refused With [Reason.RECOVERY_OBJECTED] or [Reason.RECOVERY_ENDED] if the recovery
+     *   fails, and with [Reason.ALREADY_LINKED] if this device is signed in to another account.
      */
     public suspend fun signIn(
         account: String,
@@ -113,13 +144,34 @@ public class Kindred(
         return RecoveryCompletion(client, confirmIncident).await(account, client.operation(Purpose.SIGN_IN), onWaiting)
     }
 
-    /** Binds a companion's ticket to this account. [text] is a QR payload, its HTTPS link or a typed code. */
+    /**
+     * Binds a companion's ticket to this account, and returns the request for the owner to decide. It links nothing
+     * yet, and does not check that the companion is the owner's.
+     *
+     * ```kotlin
+     * suspend fun onScanned(kindred: Kindred, text: String, ask: suspend (LinkRequest) -> Boolean) {
+     *     val request = kindred.scan(text)
+     *     if (ask(request)) request.approve() else request.deny()
+     * }
+     * ```
+     *
+     * @param text The text of a QR code, its HTTPS link or a typed code.
+     * @throws KindredException.InvalidInput The text is none of these.
+     * @throws KindredException.Refused For example with [Reason.TICKET_EXPIRED] or [Reason.CODE_MISMATCH].
+     */
     public suspend fun scan(text: String): LinkRequest {
         val input = parseScanInput(text)
         return client.identity().scan(input)
     }
 
-    /** Reads the account from the cluster. */
+    /**
+     * Reads the account's devices and its pending recovery from the cluster.
+     *
+     * ```kotlin
+     * suspend fun companionNames(kindred: Kindred): List<String> =
+     *     kindred.account().devices.filter { !it.isPrimary }.map { it.description.name }
+     * ```
+     */
     public suspend fun account(): Account {
         val me = client.identity()
         return me.toAccount(me.list(client.operation(Purpose.READ_ACCOUNT)))
@@ -128,15 +180,32 @@ public class Kindred(
     /**
      * Follows the account while it is collected, and completes after a sign-out. It fails without a session, or if the
      * prompt refuses. After any other failure it emits [AccountEvent.Reconnecting] and tries again.
+     *
+     * ```kotlin
+     * suspend fun showNotices(kindred: Kindred, show: (String) -> Unit) {
+     *     kindred.watch().collect { event ->
+     *         when (event) {
+     *             is AccountEvent.DeviceAdded -> show("Linked ${event.device.description.name}")
+     *             is AccountEvent.RecoveryRequested -> show("Another phone asks to take over")
+     *             is AccountEvent.SignedOut -> show(event.signOut.message)
+     *             else -> Unit
+     *         }
+     *     }
+     * }
+     * ```
      */
     public fun watch(): Flow<AccountEvent> = flow { AccountWatch(client.identity(), this).run() }.catch {
         if (it is KindredException.SignedOut) emit(AccountEvent.SignedOut(it.signOut)) else throw it
     }
 
-    /** Ends the session of a companion. */
+    /** Ends the session of the companion with this [Device.id]. To end this device's own session, call [signOut]. */
     public suspend fun unlink(id: String): UnlinkResult = client.identity().unlink(id)
 
-    /** Ends the sessions of all companions, and invalidates all earlier scans. */
+    /**
+     * Ends the sessions of all companions, and invalidates all earlier scans.
+     *
+     * @param confirmIncident After [KindredException.IncidentOpen], the incident that the user has confirmed.
+     */
     public suspend fun unlinkOthers(confirmIncident: String? = null): Unit =
         client.identity().unlinkOthers(confirmIncident)
 
@@ -150,7 +219,23 @@ public class Kindred(
     /** Ends a recovery. Returns false if it had already completed, expired or been replaced. */
     public suspend fun objectToRecovery(id: String): Boolean = client.identity().objectToRecovery(id)
 
-    /** Ends this device's session. The next [signIn], on any phone, has no waiting period. */
+    /**
+     * Ends this device's session. The next [signIn], on any phone, has no waiting period.
+     *
+     * ```kotlin
+     * suspend fun logOut(kindred: Kindred, confirm: suspend (String) -> Boolean) {
+     *     try {
+     *         kindred.signOut()
+     *     } catch (error: KindredException.IncidentOpen) {
+     *         val incident = error.incident
+     *         if (confirm(incident.message)) kindred.signOut(confirmIncident = incident.id)
+     *     }
+     * }
+     * ```
+     *
+     * @param endCompanions Whether the companions' sessions end too.
+     * @param confirmIncident After [KindredException.IncidentOpen], the incident that the user has confirmed.
+     */
     public suspend fun signOut(endCompanions: Boolean = false, confirmIncident: String? = null): Unit =
         client.signOut(endCompanions, confirmIncident)
 
@@ -182,6 +267,13 @@ public class Kindred(
      * Returns an interceptor for `OkHttpClient.Builder.addInterceptor`. It authorizes the requests to the origin of
      * [apiUrl] and no others. After a 401, it repeats a request with the server's nonce or a renewed token. Do not add
      * it to the client that this `Kindred` uses.
+     *
+     * ```kotlin
+     * import okhttp3.OkHttpClient
+     *
+     * fun authorizedClient(kindred: Kindred, http: OkHttpClient): OkHttpClient =
+     *     http.newBuilder().addInterceptor(kindred.interceptor("https://api.example.com")).build()
+     * ```
      */
     public fun interceptor(apiUrl: String): Interceptor = DpopInterceptor(client, parseUrl(apiUrl, "apiUrl").origin)
 
@@ -189,6 +281,17 @@ public class Kindred(
      * Like `http.newWebSocket`, for a server that uses Kindred's package for Node or Python. It returns once the server
      * has accepted this session, and [listener] hears nothing before that. After the close code 4401, call [account] to
      * learn whether the session has ended.
+     *
+     * ```kotlin
+     * import okhttp3.OkHttpClient
+     * import okhttp3.Request
+     * import okhttp3.WebSocketListener
+     *
+     * suspend fun greet(kindred: Kindred, http: OkHttpClient, listener: WebSocketListener) {
+     *     val request = Request.Builder().url("wss://api.example.com/live").build()
+     *     kindred.openWebSocket(http, request, listener).send("hello")
+     * }
+     * ```
      */
     public suspend fun openWebSocket(http: OkHttpClient, request: Request, listener: WebSocketListener): WebSocket =
         client.identity().openWebSocket(http, request, listener, client.operation(Purpose.API_REQUEST))

@@ -7,8 +7,18 @@ import kotlin.time.Duration
 /**
  * The failure of a call. The device keeps its key and session after every subclass but [SignedOut].
  *
- * It is an [IOException], so that it also reaches the caller of an OkHttp request through [Kindred.interceptor].
+ * It is an `IOException`, so that it also reaches the caller of an OkHttp request through [Kindred.interceptor].
  *
+ * ```kotlin
+ * fun messageFor(error: KindredException): String = when {
+ *     error is KindredException.SignedOut -> error.signOut.message
+ *     error.reason == Reason.TICKET_EXPIRED -> "This code has expired. Scan a new one."
+ *     error.isRetryable -> "Please try again."
+ *     else -> "That did not work (${error.reason})."
+ * }
+ * ```
+ *
+ * @property reason The cause, for your code to compare.
  * @property advice What happened and what to do, in one line of English. Its wording may change.
  * @property metadata The cluster's details, as listed in `docs/reference/errors.md`.
  */
@@ -47,13 +57,21 @@ public sealed class KindredException(
         internal val isFinal: Boolean = false,
     ) : KindredException(reason, advice, metadata, cause)
 
-    /** A committed tombstone has ended this device's session, and its key is deleted. */
+    /**
+     * A committed tombstone has ended this device's session, and its key is deleted.
+     *
+     * @property signOut Why the session ended, with a message for the user.
+     */
     public class SignedOut internal constructor(
         public val signOut: SignOut,
         advice: String = "${signOut.message} Call signIn to use this device again.",
     ) : KindredException(Reason.SIGNED_OUT, advice)
 
-    /** The call needs the user's confirmation during an incident. Repeat it with [Incident.id] as `confirmIncident`. */
+    /**
+     * The call needs the user's confirmation during an incident. Repeat it with [Incident.id] as `confirmIncident`.
+     *
+     * @property incident Show its message to the user before you ask.
+     */
     public class IncidentOpen internal constructor(public val incident: Incident, metadata: Map<String, String>) :
         KindredException(
             Reason.INCIDENT_FROZEN,
@@ -65,7 +83,11 @@ public sealed class KindredException(
     public class InvalidInput internal constructor(advice: String, metadata: Map<String, String>) :
         KindredException(Reason.INVALID_REQUEST, advice, metadata)
 
-    /** The [SignaturePrompt] refused a signature. The call can be repeated. */
+    /**
+     * The [SignaturePrompt] refused a signature. The call can be repeated.
+     *
+     * @property purpose The call that the signature was for.
+     */
     public class PromptRefused internal constructor(public val purpose: Purpose, cause: Throwable? = null) :
         KindredException(
             Reason.PROMPT_REFUSED,

@@ -15,7 +15,10 @@ public class LinkRequest internal constructor(
     scanned: ScanTicketReply,
     devices: List<Device>,
 ) {
+    /** The ticket's id. Log it, because an operator can look up a stuck pairing by it. */
     public val ticket: String = decision.ticket.hex()
+
+    /** The companion's description of itself. A phishing page can choose any name. */
     public val device: DeviceDescription = scanned.requester.device.toDescription()
 
     /** The companion's public key, 32 bytes for Ed25519 or 33 for P-256: from the QR code, or else from the cluster. */
@@ -24,15 +27,19 @@ public class LinkRequest internal constructor(
     /** The companion's network or place, as its gateway saw it. */
     public val location: String = scanned.requester.location
 
-    /** Null if the gateways reported nothing, and before cluster version 3. */
+    /** What the gateways observed about the two devices, or null if they reported nothing. */
     public val context: RequestContext? = if (scanned.hasContext()) contextOf(scanned) else null
 
     /** If it is present, approve only after the owner has confirmed that the companion shows the same four digits. */
     public val number: String? = decision.number
+
+    /** When the ticket expires. After that, the companion must show a new code. */
     public val expiresAtMillis: Long = System.currentTimeMillis() + scanned.ticketTtlMs
 
     /** The number of companions that the account has. At [companionLimit], an approval must replace one. */
     public val companions: Int = scanned.companions
+
+    /** The most companions that the account may have. */
     public val companionLimit: Int = scanned.companionLimit
 
     /**
@@ -48,23 +55,33 @@ public class LinkRequest internal constructor(
     /**
      * Links the companion and returns the id of its session. It is safe to repeat after any failure.
      *
+     * ```kotlin
+     * suspend fun approveOrReplace(request: LinkRequest, choose: suspend (List<Device>) -> Device?): String {
+     *     val replaced = if (request.lookalikes.isEmpty()) null else choose(request.lookalikes)
+     *     return request.approve(replaces = replaced?.id)
+     * }
+     * ```
+     *
      * @param envelope Opaque bytes for the companion, at most 64 KiB.
      * @param replaces The id of a session that the new one ends.
+     * @throws KindredException.Refused For example with [Reason.TICKET_EXPIRED] or [Reason.COMPANION_LIMIT_REACHED].
      */
     public suspend fun approve(envelope: ByteArray = ByteArray(0), replaces: String? = null): String {
         if (envelope.size > Limits.ENVELOPE_BYTES) throw invalid("envelope", "at most ${Limits.ENVELOPE_BYTES} bytes")
         return decision.approve(envelope.toByteString(), replaces?.let { parseId(it, "replaces") } ?: ByteString.EMPTY)
     }
 
+    /** Refuses the link. The companion gets [Reason.TICKET_DENIED]. It is safe to repeat after any failure. */
     public suspend fun deny(): Unit = decision.deny()
 }
 
 /**
  * What the gateways observed about the two devices. Use it to warn the owner of a request from someone else.
  *
- * @property isSameNetwork Null if it is unknown. It is also false for a phone that uses mobile data.
- * @property place The companion's place in words.
- * @property approverPlace This device's place in words.
+ * @property isSameNetwork Whether both devices are on one network, or null if that is unknown. It is also false for the
+ *   owner's own companion if the phone uses mobile data.
+ * @property place The companion's place in words, or null if it is unknown.
+ * @property approverPlace This device's place in words, or null if it is unknown.
  * @property origin The origin of the web page that asks. A program other than a browser can forge or omit it.
  */
 public data class RequestContext(

@@ -7,6 +7,12 @@ import java.security.Signature
  * call, and its time counts against no deadline. A ticket still expires, though.
  *
  * A retry after a network failure reuses the signature. Only an expired nonce or a changed `auth_epoch` needs another.
+ *
+ * ```kotlin
+ * fun deletionPrompt(authenticate: suspend () -> Boolean) = SignaturePrompt { request ->
+ *     request.purpose != Purpose.DELETE_ACCOUNT || request.isFollowUp || authenticate()
+ * }
+ * ```
  */
 public fun interface SignaturePrompt {
     /** Asked before each signature that the user has caused. False gives [KindredException.PromptRefused]. */
@@ -20,6 +26,9 @@ public fun interface SignaturePrompt {
 }
 
 /**
+ * A signature that waits for the decision of the [SignaturePrompt].
+ *
+ * @property purpose The call that needs the signature. Use it to word the prompt, or to skip it.
  * @property signature The initialized signature, for `BiometricPrompt.CryptoObject`. It is null if the key's period of
  *   authentication has passed. Then authenticate without a `CryptoObject`, and the library initializes it again.
  * @property isFollowUp Whether the prompt has already allowed a signature of the same call. An approval has two.
@@ -36,27 +45,42 @@ public class SignatureRequest internal constructor(
  * @property isBackground Whether the signature may be needed at any time, without an action of the user.
  */
 public enum class Purpose(public val isBackground: Boolean = false) {
+    /** [Kindred.signIn] or [Kindred.resumeSignIn]. */
     SIGN_IN,
+
+    /** [Kindred.scan], which links nothing yet. */
     SCAN,
+
+    /** [LinkRequest.approve], which signs twice: the approval, and the request that carries it. */
     APPROVE,
+
+    /** [LinkRequest.deny]. */
     DENY,
+
+    /** [Kindred.unlink] or [Kindred.unlinkOthers]. */
     UNLINK,
+
+    /** [Kindred.approveRecovery] or [Kindred.objectToRecovery]. */
     ANSWER_RECOVERY,
+
+    /** [Kindred.signOut]. */
     SIGN_OUT,
+
+    /** [Kindred.deleteAccount]. */
     DELETE_ACCOUNT,
 
     /** The start of a handoff, or its abandonment. */
     HANDOFF,
 
-    /** A token or DPoP proof to read or watch the account. */
+    /** A token or DPoP proof to read or watch the account, in the background. */
     READ_ACCOUNT(isBackground = true),
 
-    /** A token or DPoP proof for the app's own API. */
+    /** A token or DPoP proof for the app's own API, in the background. */
     API_REQUEST(isBackground = true),
 
-    /** A check of this device's recovery, which is signed again every five minutes of the wait. */
+    /** A check of this device's recovery, which is signed in the background every five minutes of the wait. */
     AWAIT_RECOVERY(isBackground = true),
 
-    /** A handoff's heartbeat or watch. */
+    /** A handoff's heartbeat or watch, in the background. */
     HANDOFF_PROGRESS(isBackground = true),
 }
