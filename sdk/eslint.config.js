@@ -2,7 +2,7 @@ import js from '@eslint/js';
 import tseslint from 'typescript-eslint';
 
 export default tseslint.config(
-  { ignores: ['dist', 'src/gen', 'test/compatibility'] },
+  { ignores: ['dist', 'src/gen', 'test/compatibility', 'typedoc/html'] },
   js.configs.recommended,
   tseslint.configs.recommended,
   {

@@ -29,7 +29,10 @@ export type LocalReason =
   | 'RECOVERY_OBJECTED'
   | 'RECOVERY_ENDED';
 
-/** A newer server may send other values. */
+/**
+ * Why a call failed: a reason from the manual's list of errors, or a {@link LocalReason}. A newer server may send other
+ * values.
+ */
 export type ErrorReason = keyof typeof Reason | LocalReason;
 
 interface Details {
@@ -41,17 +44,21 @@ interface Details {
   cause?: unknown;
 }
 
+/** The failure of a call. Branch on {@link reason}, because the wording of the message may change. */
 export class KindredError extends Error {
+  /** Identifies the class where `instanceof` fails, as with two copies of the SDK. */
   override readonly name = 'KindredError';
+  /** A stable code, such as `TICKET_EXPIRED`. */
   readonly reason: ErrorReason;
   /** What happened and what to do, in one line of English. Its wording may change. */
   readonly advice: string;
+  /** Details that depend on the reason, such as `field` and `expected` with INVALID_REQUEST. */
   readonly metadata: Record<string, string>;
   /** Whether the same call may succeed later. */
   readonly retryable: boolean;
   /** The server's minimum delay before a retry. */
   readonly retryAfterMs?: number;
-  /** With SIGNED_OUT from the server. */
+  /** With SIGNED_OUT from the server: the record of the session's end, as a `kindred.session.v1.Tombstone`. */
   readonly tombstone?: Tombstone;
   /** With RATE_LIMITED and OVERLOADED: the limit that refused the call. */
   readonly scope?: string;
@@ -64,6 +71,7 @@ export class KindredError extends Error {
   /** With a failure of `link`, `scan` or `approve`, unless a person caused it. It never rejects. */
   diagnosis?: Promise<Diagnosis>;
 
+  /** Creates an error whose message is `REASON: advice`. `details` sets the properties of the same names. */
   constructor(reason: ErrorReason, advice: string, details: Details = {}) {
     super(`${reason}: ${advice}`, details.cause === undefined ? undefined : { cause: details.cause });
     this.reason = reason;

@@ -1,4 +1,10 @@
-// The Kindred SDK. Start reading at kindred.ts, the public calls, and client/leader.ts, the background work.
+/**
+ * The client of a device, for browsers and Node. Start at {@link Kindred}.
+ *
+ * @module @kindred/sdk
+ */
+
+// Start reading at kindred.ts, the public calls, and client/leader.ts, the background work.
 export { verify } from './crypto/app-signature.js';
 export { parseCode, parseQr, type Qr } from './encoding/scan-input.js';
 export { type ErrorReason, KindredError, type LocalReason } from './errors.js';

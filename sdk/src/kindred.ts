@@ -28,8 +28,14 @@ import type { ServiceStatus, SignOutWarning } from './status/types.js';
 import type { Algorithm, CallOptions, ConfirmOptions, Device, KindredOptions } from './types.js';
 import type { RecoverOptions, RegisterOptions, ScannedRequest, Session, SignOutOptions } from './types.js';
 
-/** One device of an account. Clients that share a storage, such as the tabs of a browser, are the same device. */
+/**
+ * One device of an account. Clients that share a storage, such as the tabs of a browser, are the same device.
+ *
+ * Create it with {@link Kindred.open}. A browser then calls {@link Kindred.link}, and a phone {@link Kindred.signIn}.
+ * Calls retry transient failures until their deadline, and reject with a {@link KindredError}.
+ */
 export class Kindred extends Client {
+  /** Tracks the transfer of history to a newly linked device. */
   readonly handoff: Handoffs;
   readonly #ctx: Context;
   readonly #tokens: Tokens;
@@ -41,7 +47,18 @@ export class Kindred extends Client {
     this.handoff = new Handoffs(ctx);
   }
 
-  /** Loads the device, and continues its pairing, recovery or session in the background. */
+  /**
+   * Loads the device, and continues its pairing, recovery or session in the background.
+   *
+   * It does not wait for the gateway, so it also succeeds offline. It does not check that a stored session is still
+   * live: the `signed-out` event follows if that has ended.
+   *
+   * @throws {@link KindredError} with INVALID_REQUEST for a bad option, UNSUPPORTED if the platform lacks a feature,
+   * STORAGE_FAILED, or CLUSTER_MISMATCH if the storage belongs to another cluster than `clusterId`.
+   *
+   * @example
+   * {@includeCode ../examples/device.ts#open}
+   */
   static async open(options: KindredOptions): Promise<Kindred> {
     const signerKeys = options.signer ? new SignerKeys(options.signer) : undefined;
     const parts = { diagnose, signerKeys, tombstone: TombstoneSchema, wrapFetch: withOptionalApp };
@@ -63,6 +80,14 @@ export class Kindred extends Client {
    * Makes this device the account's primary after the app's login: registers the account, or else recovers it. The
    * recovery does not wait if the last primary signed out, or if the cluster trusts the login. Otherwise the call
    * returns after `approveRecovery` on the old phone, or after the waiting period. Safe to repeat.
+   *
+   * The SDK does not verify `ownerToken`. The public gateway does, but that of `kindred dev` lets anyone in.
+   *
+   * @throws {@link KindredError} with RECOVERY_OBJECTED if a device objects, RECOVERY_ENDED if the recovery ends in
+   * another way, or ACCOUNT_EXISTS for the id of a deleted account that the cluster does not reuse.
+   *
+   * @example
+   * {@includeCode ../examples/device.ts#sign-in}
    */
   signIn(options: RecoverOptions): Promise<Session> {
     const ctx = this.#ctx;
@@ -109,7 +134,16 @@ export class Kindred extends Client {
     });
   }
 
-  /** Scans a QR payload or a typed code. Show the result to the owner, then approve or deny it. */
+  /**
+   * Scans a QR payload or a typed code. Show the result to the owner, then approve or deny it. Any linked device may
+   * scan, not only the primary.
+   *
+   * A successful scan does not show that the companion belongs to the owner: the code may come from a phishing page.
+   * Only the owner can tell, so never approve without asking.
+   *
+   * @example
+   * {@includeCode ../examples/device.ts#scan}
+   */
   scan(text: string, options?: CallOptions): Promise<ScannedRequest> {
     return this.#asSession(options, (me, signal) => scan(me, text, signal));
   }
@@ -127,12 +161,21 @@ export class Kindred extends Client {
     });
   }
 
-  /** Ends a session. It is only `suspended` while the account's home region is unreachable. */
+  /**
+   * Ends the companion with this session id. While the account's home region is unreachable, the primary's call returns
+   * `suspended`: the session is refused, but does not end until that region decides.
+   *
+   * @throws {@link KindredError} if a companion may not end the other: QUARANTINED_ACTOR in its own first 24 hours, or
+   * SESSION_PINNED.
+   */
   unlink(id: string, options?: CallOptions): Promise<'ended' | 'suspended'> {
     return this.#asSession(options, (me, signal) => manage.unlink(me, id, signal));
   }
 
-  /** Ends all companions except this one. During an incident, it rejects with INCIDENT_FROZEN unless confirmed. */
+  /**
+   * Ends all companions except this one. If the caller is a companion, pinned ones stay too. During an incident, it
+   * rejects with INCIDENT_FROZEN unless confirmed.
+   */
   unlinkOthers(options?: ConfirmOptions): Promise<void> {
     return this.#asSession(options, (me, signal) => manage.unlinkOthers(me, options?.confirmIncident, signal));
   }
@@ -145,6 +188,9 @@ export class Kindred extends Client {
   /**
    * Ends this session. If the call fails, the device keeps its credentials. Safe to repeat. After the primary's
    * sign-out, the next `signIn` does not wait. During an incident, the primary gets INCIDENT_FROZEN unless it confirms.
+   *
+   * @example
+   * {@includeCode ../examples/device.ts#sign-out}
    */
   async signOut(options?: SignOutOptions): Promise<void> {
     if (this.state.status === 'signed-out' && !options?.endCompanions) return;
@@ -156,7 +202,7 @@ export class Kindred extends Client {
     return this.#asSession(options, (me, signal) => manage.pin(me, id, pinned, signal));
   }
 
-  /** As the primary, sets the maximum number of companions. Ends no session. */
+  /** As the primary, sets the maximum number of companions, from 1 to 64. Ends no session. */
   setLimit(limit: number, options?: CallOptions): Promise<void> {
     return this.#asSession(options, (me, signal) => manage.setLimit(me, limit, signal));
   }
@@ -167,7 +213,12 @@ export class Kindred extends Client {
   }
 
   /** Replaces the device key. An interrupted rotation is finished in the background. */
-  rotateKey(options: CallOptions & { algorithm?: Algorithm } = {}): Promise<void> {
+  rotateKey(
+    options: CallOptions & {
+      /** Type of the new key. Defaults to {@link KindredOptions.algorithm}. */
+      algorithm?: Algorithm;
+    } = {},
+  ): Promise<void> {
     return this.#asSession(options, (me, signal) => rotateKey(me, options.algorithm, signal));
   }
 
@@ -175,7 +226,12 @@ export class Kindred extends Client {
    * Returns the session's token. It is bound to the device key; prefer `fetch` or `authorize`. Pass `renew` after a
    * server has refused it as STALE.
    */
-  token(options?: CallOptions & { renew?: boolean }): Promise<string> {
+  token(
+    options?: CallOptions & {
+      /** Gets a new token even if the stored one has not expired. */
+      renew?: boolean;
+    },
+  ): Promise<string> {
     return this.#asSession(options, async (me, signal) => {
       if (options?.renew) await this.#tokens.renewNow(me, signal);
       return (await this.#tokens.get(me, signal)).jwt;
@@ -189,7 +245,12 @@ export class Kindred extends Client {
   authorize(
     method: string,
     url: string | URL,
-    options: CallOptions & { nonce?: string | null; singleUse?: boolean } = {},
+    options: CallOptions & {
+      /** The `DPoP-Nonce` header of the server's last response. */
+      nonce?: string | null;
+      /** Uses `nonce` for this proof only. */
+      singleUse?: boolean;
+    } = {},
   ): Promise<AuthorizationHeaders> {
     return this.#asSession(options, async (me, signal) => {
       const target = parseUrl(url, 'url');
@@ -199,14 +260,31 @@ export class Kindred extends Client {
     });
   }
 
-  /** Like the global `fetch`, with the session's token and a DPoP proof. It may be passed around unbound. */
+  /**
+   * Like the global `fetch`, with the session's token and a DPoP proof. It may be passed around unbound.
+   *
+   * After a 401, it repeats the request with the server's `DPoP-Nonce`, or once with a renewed token. While Kindred is
+   * unreachable, it uses the last token. The client's deadline does not cover your API, so pass a `signal`.
+   *
+   * It does not check whose URL it is given: any server that you call receives the token. The proof covers the method
+   * and the URL's origin and path, but not the query or the body.
+   *
+   * @example
+   * {@includeCode ../examples/device.ts#fetch}
+   */
   readonly fetch = async (input: string | URL | Request, init?: RequestInit): Promise<Response> => {
     // The caller's own signal, because a copy stops following it once its Request is garbage-collected.
     const signal = init?.signal ?? (input instanceof Request ? input.signal : undefined);
     return authorizedFetch(new Identity(this.#ctx), this.#tokens, new Request(input, init), signal);
   };
 
-  /** Signs the app's own bytes with the device key. `verify` needs the same purpose. */
+  /**
+   * Signs the app's own bytes with the device key, from the start of a pairing on. {@link verify} needs the same
+   * purpose.
+   *
+   * The signature has 64 bytes. It covers the tag `kindred/app/v1`, the purpose and the bytes, each preceded by its
+   * length as a big-endian u32. It is therefore never a valid proof or approval.
+   */
   async sign(purpose: string, bytes: Uint8Array): Promise<Uint8Array> {
     const ctx = this.#ctx;
     return ctx.sign(ctx.key, appBytes(purpose, bytes), 'App', ctx.lifetime.signal);

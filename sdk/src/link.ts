@@ -1,4 +1,9 @@
-// The entry point of a login page. It holds only the companion's side of a pairing.
+/**
+ * A smaller client for a login page. {@link LinkClient} holds only the companion's side of a pairing.
+ *
+ * @module @kindred/sdk/link
+ */
+
 export { LinkClient } from './client/link-client.js';
 export { type ErrorReason, KindredError, type LocalReason } from './errors.js';
 export type * from './status/types.js';

@@ -1,2 +1,8 @@
-// The parts that need Node. They have their own entry point, so that browser bundles do not import Node's modules.
+/**
+ * The parts of a device that need Node. They have their own entry point, so that browser bundles do not import Node's
+ * modules.
+ *
+ * @module @kindred/sdk/node
+ */
+
 export { fileStorage } from './storage/file.js';

@@ -1,5 +1,10 @@
-// The device's half of the WebSocket check of `@kindred/sdk/server`. It has its own entry point, so that apps without
-// WebSockets do not carry it.
+/**
+ * The device's half of the WebSocket check of `@kindred/sdk/server`. It has its own entry point, so that apps without
+ * WebSockets do not carry it.
+ *
+ * @module @kindred/sdk/websocket
+ */
+
 import { onAbort, Scope } from './concurrency/abort.js';
 import { hasReason, invalid, KindredError } from './errors.js';
 import type { Kindred } from './kindred.js';
@@ -12,7 +17,9 @@ const SUSPENDED = 4403;
 const REFUSED = 4400;
 const ABNORMAL = 1006;
 
+/** Options of {@link openWebSocket}. The signal and the deadline apply only until the socket is accepted. */
 export interface WebSocketOptions extends CallOptions {
+  /** The subprotocols to offer. By default, none is offered. */
   protocols?: string | string[];
   /** The class to use in place of the global one. In Node 20, pass that of the `ws` package. */
   WebSocket?: new (url: string, protocols?: string | string[]) => object;
@@ -24,6 +31,12 @@ export interface WebSocketOptions extends CallOptions {
  * A refusal rejects with PROOF_INVALID, and any other close with UNREACHABLE; `metadata` has the `close_code` and
  * `close_reason`. If the token was refused, it asks the cluster and tries once more, so SIGNED_OUT is the cluster's own
  * answer.
+ *
+ * It does not reconnect. {@link @kindred/sdk/server!KindredServer.webSocket | KindredServer.webSocket} lists the close
+ * codes. A close code is no proof of a sign-out, so wait for the client's `signed-out` event before you erase data.
+ *
+ * @example
+ * {@includeCode ../examples/device.ts#socket}
  */
 export async function openWebSocket(
   kindred: Kindred,

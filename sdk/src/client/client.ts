@@ -50,7 +50,10 @@ export class Client {
     return this.#state.value;
   }
 
-  /** Returns a function that removes the listener. */
+  /**
+   * Listens for one of the {@link Events}, and returns a function that removes the listener. The listener is not called
+   * for the present value, so read {@link state} first.
+   */
   on<E extends keyof Events>(event: E, listener: (value: Events[E]) => void): () => void {
     if (!Object.hasOwn(EVENTS, event)) throw invalid('event', Object.keys(EVENTS).join(', '));
     let last = EVENTS[event](this.state);
@@ -70,7 +73,19 @@ export class Client {
     return ctx.run(options, (signal) => ctx.parts.diagnose(ctx, failure, options, signal));
   }
 
-  /** Links this device as a companion, or joins the pairing in progress. Has no default deadline. */
+  /**
+   * Links this device as a companion, or joins the pairing in progress. A pairing with another method or account is
+   * cancelled first. The default deadline applies only until there is a code to show. Neither a deadline nor `signal`
+   * cancels the pairing; {@link cancelLink} does.
+   *
+   * A stored session is returned at once, without a check that it is still live. Any account can scan a QR code, so
+   * show the user which one the device has joined.
+   *
+   * @throws {@link KindredError}, for example with TICKET_EXPIRED or TICKET_DENIED. Call again for a new code.
+   *
+   * @example
+   * {@includeCode ../../examples/device.ts#link}
+   */
   link(options: LinkOptions = {}): Promise<Session> {
     return this.#ctx.wait(options, (signal) => link(this.#ctx, options, signal)).then(toSession);
   }

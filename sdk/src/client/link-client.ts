@@ -13,6 +13,9 @@ const deferred = () => import('./deferred.js');
  * Links a device and does nothing else. A `Kindred` with the same storage continues with the session.
  *
  * It never asks the cluster about a stored session, so only a `Kindred` learns that the session has ended.
+ *
+ * @example
+ * {@includeCode ../../examples/login-page.ts#small}
  */
 export class LinkClient extends Client {
   /** Loads the device, and continues its pairing in the background. */

@@ -15,7 +15,11 @@ export function appBytes(purpose: string, bytes: Uint8Array): Bytes {
   return canonical('kindred/app/v1', [purpose, bytes]);
 }
 
-/** Checks a 64-byte signature from `Kindred.sign`. A malformed key or signature gives false. */
+/**
+ * Checks a 64-byte signature from `Kindred.sign`. A malformed key or signature gives false.
+ *
+ * It does not check that the key belongs to a live session, or that the signature is recent.
+ */
 export async function verify(deviceKey: Uint8Array, purpose: string, bytes: Uint8Array, signature: Uint8Array) {
   return verifyBytes(deviceKey, appBytes(purpose, bytes), signature);
 }

@@ -21,11 +21,12 @@ export abstract class KindredElement extends Base {
     this.#root.adoptedStyleSheets = [sheet];
   }
 
-  /** Replaces some or all of `TEXTS`. */
+  /** The texts that replace some or all of {@link TEXTS}. */
   get texts(): Texts | undefined {
     return this.#texts;
   }
 
+  /** Redraws the element. Assign an object again after you change it. */
   set texts(texts: Texts | undefined) {
     this.#texts = texts;
     this.draw();

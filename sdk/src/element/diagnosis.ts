@@ -7,16 +7,21 @@ import type { Translator } from './texts.js';
 /** A smaller offset is not worth a user's attention. */
 const CLOCK_TOLERANCE_MS = 2_000;
 
-/** `<kindred-diagnosis>` shows the diagnosis of another call, such as `scan`, as `<kindred-link>` shows its own. */
+/**
+ * `<kindred-diagnosis>` shows the diagnosis of another call, such as `scan`, as `<kindred-link>` shows its own.
+ *
+ * @hideconstructor
+ */
 export class KindredDiagnosisElement extends KindredElement {
   #source?: Diagnosis | Promise<Diagnosis>;
   #shown?: Diagnosis | 'pending';
 
-  /** For example `error.diagnosis`. The previous result stays until this one arrives. */
+  /** The value that was last assigned. */
   get diagnosis(): Diagnosis | Promise<Diagnosis> | undefined {
     return this.#source;
   }
 
+  /** Takes, for example, `error.diagnosis`. The previous result stays until this one arrives. */
   set diagnosis(source: Diagnosis | Promise<Diagnosis> | undefined) {
     const show = (shown?: Diagnosis | 'pending') => {
       if (source !== this.#source) return;
@@ -28,6 +33,7 @@ export class KindredDiagnosisElement extends KindredElement {
     Promise.resolve(source).then(show, () => show());
   }
 
+  /** Called by the browser. Draws the element. */
   connectedCallback(): void {
     this.adopt('texts', 'diagnosis');
     this.draw();

@@ -1,4 +1,10 @@
-// Defines <kindred-link> and <kindred-diagnosis>. Start reading at link-element.ts.
+/**
+ * A ready-made login screen. Importing this module defines `<kindred-link>` and `<kindred-diagnosis>`. It is safe to
+ * import during server-side rendering. Start at {@link KindredLinkElement}.
+ *
+ * @module @kindred/sdk/element
+ */
+
 import type { Failure, Session } from '../types.js';
 import { KindredDiagnosisElement } from './diagnosis.js';
 import { KindredLinkElement } from './link-element.js';

@@ -36,8 +36,16 @@ const IMPORT_WAIT_MS = 5_000;
  * - The slot `below-qr` is shown with the QR code.
  *
  * Removing the element does not cancel the pairing, which other tabs may show too. `cancelLink` does.
+ *
+ * `kindred-linked` proves nothing to your backend, which must check the token of each request.
+ *
+ * @example
+ * {@includeCode ../../examples/login-page.ts#element}
+ *
+ * @hideconstructor
  */
 export class KindredLinkElement extends KindredElement {
+  /** The attributes that may change while the element is shown. */
   static readonly observedAttributes = ['url', 'account', 'method', 'device-name', 'app-version'];
 
   #client?: Client;
@@ -48,20 +56,24 @@ export class KindredLinkElement extends KindredElement {
     return this.#client;
   }
 
+  /** Takes the place of `url`. An element that has neither after 5 s shows an error. */
   set client(client: Client | undefined) {
     this.#client = client;
     this.#schedule();
   }
 
+  /** Called by the browser. Checks the stored session, joins the pairing in progress, or starts one. */
   connectedCallback(): void {
     this.adopt('texts', 'client');
     this.#schedule();
   }
 
+  /** Called by the browser. Closes the element's own client, and leaves the pairing open. */
   disconnectedCallback(): void {
     this.#schedule();
   }
 
+  /** Called by the browser. Applies the new attributes. */
   attributeChangedCallback(): void {
     this.#schedule();
   }

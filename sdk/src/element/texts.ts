@@ -100,7 +100,10 @@ export const TEXTS = {
 
 export type TextKey = keyof typeof TEXTS;
 
-/** Any failure can have a title and an advice. Without an advice, it shows the English one of the error. */
+/**
+ * Replacements for {@link TEXTS}, whose keys are the `TextKey`s. Any failure can also have a `title.REASON` and an
+ * `advice.REASON`. Without an advice, the element shows the English one of the error.
+ */
 export type Texts = Partial<Record<TextKey | `${'title' | 'advice'}.${ErrorReason}`, string>>;
 
 export class Translator {

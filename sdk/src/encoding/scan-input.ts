@@ -10,10 +10,15 @@ const NONCE_BYTES = 24;
 const CODE_ALPHABET = 'BCDFGHJKLMNPQRSTVWXZ';
 const CODE = new RegExp(`^[${CODE_ALPHABET}]{8}$`, 'i');
 
+/** The contents of a QR code. {@link parseQr} checks only their form, not that the ticket exists. */
 export interface Qr {
+  /** The 34 bytes that a scan presents to the cluster. They change when the code rotates. */
   reference: Uint8Array;
+  /** The id of the pairing, in hexadecimal. */
   ticket: string;
+  /** The companion's public key: 32 bytes for Ed25519, or a compressed P-256 point of 33. */
   deviceKey: Uint8Array;
+  /** The region that holds the ticket. Empty if the payload names none. */
   region: string;
   /** For the proof of the scan. Absent if the payload has none, or a damaged one. */
   nonce?: Uint8Array;

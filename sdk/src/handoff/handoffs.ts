@@ -12,29 +12,40 @@ import type { CallOptions } from '../types.js';
 import { type HandoffStatus, hasEnded, type Manifest, toStatus } from './status.js';
 import { type ChunkCallback, Transfer, type TransferOptions } from './transfer.js';
 
-/** Each is 1 s to 24 h. */
+/** The time limits of a handoff. Each is 1 s to 24 h. */
 export interface HandoffTimeouts {
-  /** Default 20 s. */
+  /** The time within which each side must send its first heartbeat. Defaults to 20 s. */
   firstHeartbeatMs?: number;
-  /** Default 120 s. */
+  /** The silence after which a side has stalled the handoff. Defaults to 120 s. */
   stallMs?: number;
-  /** Default 1 h. */
+  /** The time after which the handoff expires. Defaults to 1 h. */
   totalMs?: number;
 }
 
+/** Options of {@link Handoffs.send}. */
 export interface SendOptions extends TransferOptions {
+  /** What will be sent. Pass the same manifest to resume after a restart; another one starts a new attempt. */
   manifest: Pick<Manifest, 'chunks'> & Partial<Manifest>;
+  /** Apply to a new attempt. A resumed one keeps its limits. */
   timeouts?: HandoffTimeouts;
   /** Makes a chunk available to the companion. Called in order, from the first one that is not acknowledged. */
   sendChunk: ChunkCallback;
 }
 
+/** Options of {@link Handoffs.receive}. */
 export interface ReceiveOptions extends TransferOptions {
   /** Fetches and stores a chunk that the source has sent. It is acknowledged once this returns. */
   receiveChunk: ChunkCallback;
 }
 
-/** History handoff: Kindred tracks the transfer, and the app moves the bytes. */
+/**
+ * History handoff: Kindred tracks the transfer, and the app moves the bytes.
+ *
+ * Use it through {@link Kindred.handoff}. Kindred never sees the chunks, so it neither encrypts nor verifies them.
+ *
+ * @example
+ * {@includeCode ../../examples/device.ts#handoff}
+ */
 export class Handoffs {
   readonly #ctx: Context;
 

@@ -2,42 +2,56 @@ import { hex } from '../encoding/bytes.js';
 import * as pb from '../gen/kindred/handoff/v1/handoff_pb.js';
 import { required } from '../rpc/status.js';
 
+/** The state of an attempt. A stall is not a state, because the attempt continues when the silent side returns. */
 export type HandoffState = 'unknown' | 'not-started' | 'transferring' | 'completed' | 'skipped' | 'failed' | 'expired';
+/** The `source` sends the history, the `companion` receives it, and the `server` is Kindred. */
 export type HandoffParty = 'source' | 'companion' | 'server';
 
+/** The source's description of the history that it will send. */
 export interface Manifest {
-  /** 1 to 65,536. */
+  /** The number of chunks, 1 to 65,536. */
   chunks: number;
-  /** Informational. */
+  /** The size of all chunks, for a progress display. Nothing checks it. */
   totalBytes: number;
   /** Tell the companion where to fetch the chunks; at most 256, of at most 16 KiB in all. */
   references: Uint8Array[];
 }
 
+/** Why a handoff is not progressing. */
 export interface Stall {
   /** The party that has to act. */
   owner: HandoffParty;
+  /** What resolves the stall, as a code from which you can choose your own text. */
   nextStep: 'open-source-device' | 'open-companion-device' | 'wait-for-server';
   /** The next step for the user, one line of English. */
   advice: string;
+  /** The time since that party last responded. */
   silentMs: number;
 }
 
+/** A handoff's progress. Within an attempt, the counts never decrease. */
 export interface HandoffStatus {
+  /** The id of the receiving session, which also identifies the handoff. */
   companion: string;
-  /** Before the handoff begins, the session that approved the link. */
+  /** The id of the sending session. Before the handoff begins, that of the session that approved the link. */
   source: string;
+  /** Counts the attempts from 1. It is 0 before the first. */
   attempt: number;
   /** `unknown` only while the server has been unavailable since the watch began. */
   state: HandoffState;
   /** Has no chunks before the handoff begins. */
   manifest: Manifest;
+  /** How many chunks the source has made available, counted from the first. */
   chunksSent: number;
+  /** How many chunks the companion has stored, counted from the first. */
   chunksAcked: number;
+  /** Set while the handoff is stalled, and kept when it expires. */
   stall?: Stall;
+  /** With `failed`: the side that gave up, or whose session ended. */
   failedBy?: HandoffParty;
   /** The failing side's explanation. Untrusted text. */
   failure?: string;
+  /** How often the cluster wants a heartbeat. `send` and `receive` take care of that. */
   heartbeatEveryMs: number;
 }
 

@@ -14,6 +14,7 @@ import { followHandoff } from './watch.js';
 /** Progress within this time shares one report. */
 const REPORT_GAP_MS = 100;
 
+/** The callbacks that both sides of a handoff can use for a progress display. */
 export interface TransferOptions extends CallOptions {
   /** Called with the first status and each change. */
   onProgress?: (status: HandoffStatus) => void;
@@ -21,7 +22,10 @@ export interface TransferOptions extends CallOptions {
   onStall?: (stall: Stall | undefined) => void;
 }
 
-/** Moves one chunk. The signal aborts when the attempt ends. */
+/**
+ * Moves one chunk, and may return a promise. Indexes start at 0, and one may be repeated after a restart. The signal
+ * aborts when the attempt ends. If the callback throws, the call rejects and the handoff stays open.
+ */
 export type ChunkCallback = (index: number, status: HandoffStatus, signal: AbortSignal) => unknown;
 
 export class Transfer {

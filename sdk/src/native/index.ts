@@ -1,4 +1,13 @@
-// The entry point for React Native: the whole SDK, with substitutes for what Hermes and React Native lack.
+/**
+ * The whole SDK for React Native 0.79 or later, with substitutes for what Hermes and React Native lack. Import
+ * `react-native-get-random-values` first, and give {@link Kindred.open} a `storage` and a `signer`.
+ *
+ * @example
+ * {@includeCode ../../examples/native.ts#hardware}
+ *
+ * @module @kindred/sdk/native
+ */
+
 // The substitutes come first, because loading the protobuf descriptors already decodes text.
 import './install.js';
 

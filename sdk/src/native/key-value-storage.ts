@@ -3,7 +3,9 @@ import type { KindredStorage } from '../storage/storage.js';
 
 /** A store of text, such as AsyncStorage. `setItem` must be atomic, and durable once it has returned. */
 export interface KeyValueStore {
+  /** Returns null or undefined only if the key has no value. If the store cannot be read, it must throw. */
   getItem(key: string): string | null | undefined | Promise<string | null | undefined>;
+  /** Replaces the value. The SDK awaits the result. */
   setItem(key: string, value: string): unknown;
 }
 

@@ -9,10 +9,18 @@ const CURVES = { 'P-256': p256, Ed25519: ed25519 };
 
 /** An encrypted store of text, such as the iOS keychain. */
 export interface SecretStore extends KeyValueStore {
+  /** Deletes a private key, which may be gone already. */
   removeItem(key: string): unknown;
 }
 
-/** Signs in JavaScript, with private keys that `store` keeps. For devices without a hardware key store. */
+/**
+ * Signs in JavaScript, with private keys that `store` keeps. For devices without a hardware key store.
+ *
+ * It does not encrypt the keys, or check that the store does.
+ *
+ * @example
+ * {@includeCode ../../examples/native.ts#software}
+ */
 export function softwareSigner(store: SecretStore): Signer {
   if (!(['getItem', 'setItem', 'removeItem'] as const).every((name) => typeof store?.[name] === 'function')) {
     throw invalid('store', 'an object with the functions getItem, setItem and removeItem');

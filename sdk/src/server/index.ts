@@ -1,5 +1,11 @@
-// Kindred for an app's backend in Node. Start reading at kindred-server.ts. checks/ decides without I/O, by the rules
-// of the Rust client, and backend/ talks to the nodes.
+/**
+ * Kindred for an app's backend in Node. It checks requests and WebSockets, receives events and takes access away. Start
+ * at {@link createKindredServer}.
+ *
+ * @module @kindred/sdk/server
+ */
+
+// checks/ decides without I/O, by the rules of the Rust client, and backend/ talks to the nodes.
 export { type ErrorReason, KindredError } from '../errors.js';
 export type { AccountChange, AccountSessions, EndedSessions, ListedSession } from './backend/accounts.js';
 export type { CancelRecoveryRequest, ListedRecovery, SignOutAllRequest, SignOutRequest } from './backend/accounts.js';

@@ -28,12 +28,25 @@ import {
   webhookMiddleware,
 } from './webhooks.js';
 
-/** Create one for each process, because it holds the replay cache. Throws only for a missing or bad option. */
+/**
+ * Creates the backend's client. Create one for each process, because it holds the replay cache.
+ *
+ * It throws only for a missing or bad option. It does not check that the cluster is up or accepts the key;
+ * {@link KindredServer.ready} does.
+ *
+ * @example
+ * {@includeCode ../../examples/server.ts#create}
+ */
 export function createKindredServer(options: ServerOptions = {}): KindredServer {
   return new KindredServer(options);
 }
 
-/** Checks tokens locally and calls the backend API. It follows the revocations from the first use that needs them. */
+/**
+ * Checks tokens locally and calls the backend API. It follows the revocations from the first use that needs them.
+ *
+ * Get one from {@link createKindredServer}. A change, such as {@link revokeAccess}, is not retried once it was sent.
+ * Repeat it yourself if the error is `retryable`.
+ */
 export class KindredServer {
   readonly #lifetime = new Scope([]);
   readonly #state: SessionState;
@@ -67,12 +80,28 @@ export class KindredServer {
     return this.#state.ageMs;
   }
 
-  /** A middleware that sets `request.kindred`, or answers as the sidecar does. */
+  /**
+   * Returns a middleware for Express, Connect or `node:http`. It checks the token, its DPoP proof and the revocations,
+   * and sets `request.kindred` to the {@link Session}. Otherwise it answers 401, 403 for a suspended session, or 503 if
+   * it cannot tell.
+   *
+   * It does not check what the account may do, and the proof covers neither the query nor the body. It ignores locks
+   * without {@link ServerOptions.enforceLocks}. A request is checked only on arrival, so use {@link watchSession} for a
+   * stream. Put CORS middleware first, because a preflight has no token.
+   *
+   * @example
+   * {@includeCode ../../examples/server.ts#express}
+   */
   express(): Middleware {
     return nodeMiddleware(this.#check(), this.#admitted);
   }
 
-  /** Wraps a handler of the Fetch API. The handler runs only for a valid session. */
+  /**
+   * Wraps a handler of the Fetch API. The handler runs only after the checks of {@link express} have passed.
+   *
+   * @example
+   * {@includeCode ../../examples/server.ts#fetch}
+   */
   fetch<Rest extends unknown[] = []>(
     handler: FetchHandler<Rest>,
   ): (request: Request, ...rest: Rest) => Promise<Response> {
@@ -82,38 +111,74 @@ export class KindredServer {
   /**
    * Checks a socket that `openWebSocket` opened, and closes it when its session ends or is suspended. Returns undefined
    * after closing it. Add message listeners only once this has returned a session.
+   *
+   * The device has 10 s to send its proof. The `Origin` header and later messages are not checked. The close codes are:
+   *
+   * - 4401: the session has ended.
+   * - 4403: the session is suspended.
+   * - 4400: the token or proof was refused, or an enforced lock has invalidated the token.
+   * - 1013: the session cannot be checked now.
+   *
+   * @example
+   * {@includeCode ../../examples/server.ts#socket}
    */
   webSocket(socket: ServerSocket, request: IncomingMessage): Promise<Session | undefined> {
     void this.#start();
     return this.#sockets.admit(socket, urlOf(request), () => this.#caughtUp());
   }
 
-  /** For a streamed response, which should end with its session. */
+  /**
+   * Watches the session of a streamed response, so that the response can end with it.
+   *
+   * @example
+   * {@includeCode ../../examples/server.ts#watch}
+   */
   watchSession(session: Session): SessionWatch {
     if (typeof session?.id !== 'string') throw invalid('session', 'that of a checked request, such as request.kindred');
     return this.#watches.watch(session);
   }
 
-  /** An Express route that verifies a delivery, awaits the handler and answers. It must precede body parsers. */
+  /**
+   * An Express route that verifies a delivery, awaits the handler and answers. It must precede body parsers.
+   *
+   * It answers 204 after the handler, 400 for a bad signature or timestamp, and 413 for a body over 1 MiB. A handler's
+   * error goes to `next`. It does not detect repeats, so deduplicate by the event's `id`.
+   *
+   * @example
+   * {@includeCode ../../examples/server.ts#webhook}
+   */
   webhook(handler: WebhookHandler): Middleware {
     return webhookMiddleware(handler, this.#webhookSecret);
   }
 
-  /** Returns the event in a delivery's raw body, or throws a WebhookError. */
+  /** Like the function {@link @kindred/sdk/server!verifyWebhook | verifyWebhook}, with this server's secret. */
   verifyWebhook(body: WebhookBody, headers: WebhookHeaders): KindredEvent {
     return verifyWebhook(body, headers, this.#webhookSecret);
   }
 
+  /** Reads an account's live sessions, lock and pending recovery. Rejects with ACCOUNT_NOT_FOUND for an unknown id. */
   async listSessions(account: string, options?: CallOptions): Promise<AccountSessions> {
     return toAccountSessions(await this.#call('list-sessions', { account }, options));
   }
 
-  /** Ends one session. The result is empty if it had already ended. */
+  /**
+   * Ends one session. The result is empty if it had already ended.
+   *
+   * For a stolen device, set {@link SignOutRequest.compromised}.
+   *
+   * @example
+   * {@includeCode ../../examples/server.ts#stolen}
+   */
   async signOut(request: SignOutRequest, options?: CallOptions): Promise<EndedSessions> {
     return toEndedSessions(await this.#call('sign-out', request, options));
   }
 
-  /** Ends all sessions, or all but the primary. During an incident, it rejects with INCIDENT_FROZEN. */
+  /**
+   * Ends all sessions, or all but the primary. During an incident, it rejects with INCIDENT_FROZEN.
+   *
+   * It also voids earlier logins and cancels a pending recovery. Without `keepPrimary`, the next login becomes the
+   * primary with no waiting period, so verify the owner first. After a password change, use {@link revokeAccess}.
+   */
   async signOutAll({ keepPrimary, ...request }: SignOutAllRequest, options?: CallOptions): Promise<EndedSessions> {
     return toEndedSessions(await this.#call('sign-out-all', { keep_primary: keepPrimary, ...request }, options));
   }
@@ -121,6 +186,12 @@ export class KindredServer {
   /**
    * Call this after a password change. It voids earlier logins, cancels a pending recovery and ends all companions. It
    * keeps the primary, needs no account and works during an incident.
+   *
+   * It does not end sessions or refresh tokens at your identity provider. End those first, because a refreshed ID token
+   * without `auth_time` passes as a new login.
+   *
+   * @example
+   * {@includeCode ../../examples/server.ts#revoke}
    */
   async revokeAccess(request: AccountChange, options?: CallOptions): Promise<EndedSessions> {
     return toEndedSessions(await this.#call('revoke-access', request, options));
@@ -136,6 +207,7 @@ export class KindredServer {
     await this.#call('lock', request, options);
   }
 
+  /** Lifts a lock. The devices continue with their sessions, and need no new link. */
   async unlock(request: AccountChange, options?: CallOptions): Promise<void> {
     await this.#call('unlock', request, options);
   }
@@ -145,6 +217,12 @@ export class KindredServer {
     return toEndedSessions(await this.#call('delete-account', request, options));
   }
 
+  /**
+   * Streams the events of all accounts, as an alternative to webhooks. It connects when the loop starts.
+   *
+   * @example
+   * {@includeCode ../../examples/server.ts#events}
+   */
   events(options: EventStreamOptions = {}): EventStream {
     return eventStream(this.#transport, options, this.#lifetime.signal, this.#onError);
   }

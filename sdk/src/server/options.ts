@@ -6,6 +6,7 @@ import { parsePublicUrl } from './checks/url.js';
 import { NONCE_KEY_BYTES_MIN, PROOFS_MAX } from './limits.js';
 import type { IsFirstUse } from './shared-replay.js';
 
+/** Options of {@link createKindredServer}. An unknown one is an error. */
 export interface ServerOptions {
   /** The nodes' backend listeners, as a list or separated by commas. The default is `KINDRED_BACKEND_URL`. */
   backendUrl?: string | readonly string[];
@@ -24,7 +25,10 @@ export interface ServerOptions {
   requireDpop?: boolean;
   /** Whether to refuse the tokens, and close the WebSockets, of a locked account. The default is false. */
   enforceLocks?: boolean;
-  /** A secret of at least 32 bytes, under which processes share DPoP nonces. By default, the cluster supplies it. */
+  /**
+   * A secret of at least 32 bytes, under which processes share DPoP nonces. By default, the cluster supplies one for
+   * each name of a backend key. Set it only to share nonces across such names, or with a sidecar.
+   */
   nonceKey?: string | Uint8Array;
   /** A replay cache for all processes. Without it, each process accepts a captured request once. */
   isFirstUse?: IsFirstUse;

@@ -5,7 +5,11 @@ import { KindredError, messageOf } from '../errors.js';
 import { badProof, type Refusal, UNDETERMINED } from './checks/verdict.js';
 import { FIRST_USE_TIMEOUT_MS, NONCE_SKEW_MS_MAX, NONCE_TTL_MS } from './limits.js';
 
-/** Atomically stores `id` for `ttlMs`. Its result, or that of its promise, is truthy only if `id` was not there. */
+/**
+ * Atomically stores `id` for `ttlMs`. Its result, or that of its promise, is truthy only if `id` was not there.
+ *
+ * If it throws or takes over 2 s, the request gets 503.
+ */
 export type IsFirstUse = (id: string, ttlMs: number) => unknown;
 
 /** A nonce may be ahead of the process that first sees it, and another process may be behind. */

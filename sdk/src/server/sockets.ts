@@ -20,11 +20,17 @@ const NONCE_BYTES = 16;
 
 /** The part of a `WebSocket` of the `ws` package that the check uses. */
 export interface ServerSocket {
+  /** 1 while the socket is open. */
   readonly readyState: number;
+  /** Sends a text message: the challenge, and then the acceptance. */
   send(text: string): void;
+  /** Starts the closing handshake. */
   close(code: number, reason: string): void;
+  /** Adds a listener. A message's data must be a string or a `Buffer`. */
   on(event: 'message' | 'close' | 'error', listener: (data: unknown, isBinary: unknown) => void): unknown;
+  /** Removes a listener that `on` has added. */
   off(event: 'message' | 'close', listener: (data: unknown, isBinary: unknown) => void): unknown;
+  /** Called at a refusal, so that no further message reaches the app. */
   removeAllListeners(event: 'message'): unknown;
 }
 

@@ -6,6 +6,7 @@ import type { Refusal, Session } from './checks/verdict.js';
 /** How often the state's readiness is checked, which time alone can end. */
 const READINESS_INTERVAL_MS = 1_000;
 
+/** The result of {@link KindredServer.watchSession}. */
 export interface SessionWatch {
   /**
    * Aborts with a KindredError. Its reason is SIGNED_OUT if the session has ended, and SHARD_UNAVAILABLE if it is

@@ -12,19 +12,30 @@ const HEADERS = ['webhook-id', 'webhook-timestamp', 'webhook-signature'];
 /** The library's limit for the age of a delivery. */
 const TOLERANCE_S = 300;
 
+/** A delivery's body exactly as it arrived. JSON that was parsed and serialized again may not match the signature. */
 export type WebhookBody = string | Uint8Array | ArrayBuffer;
 
+/** A delivery's headers, with `webhook-id`, `webhook-timestamp` and `webhook-signature` in any letter case. */
 export type WebhookHeaders = Headers | Record<string, string | string[] | undefined>;
 
-/** If it throws or rejects, the event is delivered again. */
+/** Handles a verified event. If it throws or rejects, the event is delivered again. */
 export type WebhookHandler = (event: KindredEvent) => unknown;
 
 /** The request is not a genuine and recent delivery. Answer it with 400. */
 export class WebhookError extends Error {
+  /** Identifies the class where `instanceof` fails, as with two copies of the SDK. */
   override readonly name = 'WebhookError';
 }
 
-/** Returns a delivery's event, or throws a WebhookError. `secret` defaults to `KINDRED_WEBHOOK_SECRET`. */
+/**
+ * Returns a delivery's event, or throws a WebhookError. `secret` defaults to `KINDRED_WEBHOOK_SECRET`.
+ *
+ * It checks the signature, and that the timestamp is within 5 minutes of this machine's clock. It does not detect
+ * repeats, or check the fields of `data`.
+ *
+ * @example
+ * {@includeCode ../../examples/server.ts#verify}
+ */
 export function verifyWebhook(body: WebhookBody, headers: WebhookHeaders, secret?: string): KindredEvent {
   return verify(verifiers(secret), body instanceof ArrayBuffer ? new Uint8Array(body) : body, headers);
 }

@@ -17,7 +17,13 @@ const REDIRECTS_MAX = 20;
 const REDIRECT_STATUSES = [301, 302, 303, 307, 308];
 const SAFE_METHODS = ['GET', 'HEAD'];
 
-export type AuthorizationHeaders = { Authorization: string; DPoP: string };
+/** The headers of one request to your API. Get new ones for each request, also for a retry. */
+export type AuthorizationHeaders = {
+  /** `DPoP`, a space and the session's token. */
+  Authorization: string;
+  /** The proof (RFC 9449), which the device key has signed for this method and URL. */
+  DPoP: string;
+};
 
 /** An app may call the gateway's methods itself. They have their own nonce, even on the app's origin. */
 function isGatewayMethod(ctx: Context, url: URL): boolean {

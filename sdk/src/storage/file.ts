@@ -14,6 +14,9 @@ const clients = new Map<string, number>();
  *
  * The lock file holds a process id, so it does not separate worker threads, containers that share a volume, or two
  * processes that start together after a crash.
+ *
+ * @example
+ * {@includeCode ../../examples/node.ts}
  */
 export function fileStorage(directory: string): KindredStorage {
   const root = createDirectory(directory);

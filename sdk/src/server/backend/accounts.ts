@@ -2,6 +2,7 @@
 import type { Role } from '../checks/verdict.js';
 import type { JsonObject } from '../json.js';
 
+/** Names the account to change, and the reason to record. */
 export interface AccountChange {
   /** The id as the app knows it. */
   account: string;
@@ -9,52 +10,72 @@ export interface AccountChange {
   reason: string;
 }
 
+/** The argument of {@link KindredServer.signOut}. */
 export interface SignOutRequest extends AccountChange {
+  /** The session's id, from `listSessions`, an event or a checked request. */
   session: string;
-  /** Records that the device's key is in the wrong hands. */
+  /**
+   * Records that the device's key is in the wrong hands. Without it, ending the primary counts as the owner's logout,
+   * and the next login becomes the primary with no waiting period.
+   */
   compromised?: boolean;
 }
 
+/** The argument of {@link KindredServer.signOutAll}. */
 export interface SignOutAllRequest extends AccountChange {
+  /** Ends only the companions, and keeps the waiting period of a recovery. The default is false. */
   keepPrimary?: boolean;
 }
 
+/** The argument of {@link KindredServer.cancelRecovery}. */
 export interface CancelRecoveryRequest extends AccountChange {
-  /** From `listSessions` or a `recovery.started` event. */
+  /** The recovery's id, from `listSessions` or a `recovery.started` event. */
   recovery: string;
 }
 
+/** The result of a call that takes access away. */
 export interface EndedSessions {
   /** The ids of the sessions that this call ended. */
   sessions: string[];
 }
 
-/** The name, platform and app version are the device's own claims, so escape them. */
+/** A live session. The name, platform and app version are the device's own claims, so escape them. */
 export interface ListedSession {
+  /** In hexadecimal, as the other calls take it. */
   id: string;
+  /** At most one session of an account is the primary. */
   role: Role;
+  /** The name that the device gave itself, of at most 128 bytes. It may be empty. */
   name: string;
+  /** For example `web`. At most 64 bytes. */
   platform: string;
+  /** The release of your app that the device reported. At most 64 bytes. */
   appVersion: string;
-  /** Unix time. */
+  /** When the session began, in Unix time. */
   linkedAtMs: number;
+  /** When the session was last used, in Unix time. Accurate to a day. */
   lastSeenAtMs: number;
 }
 
 /** A request to replace the primary without its key. The name, platform and app version are the new device's. */
 export interface ListedRecovery extends Pick<ListedSession, 'id' | 'name' | 'platform' | 'appVersion'> {
+  /** Whether completing the recovery also ends all companions. */
   endCompanions: boolean;
-  /** Unix time. */
+  /** When the waiting period began, in Unix time. */
   startedAtMs: number;
   /** The rest of the waiting period. */
   readyInMs: number;
 }
 
+/** The result of {@link KindredServer.listSessions}. */
 export interface AccountSessions {
+  /** Whether an operator or a backend has locked the account. */
   locked: boolean;
+  /** The live sessions. After the primary's sign-out, none is the primary. */
   sessions: ListedSession[];
+  /** Set while a recovery is pending. */
   recovery?: ListedRecovery;
-  /** As in `Session`. A node of release 0.3.0 sends none. */
+  /** As in {@link Session.generation}. Absent if the node sends none. */
   generation?: number;
 }
 

@@ -1,60 +1,164 @@
 // Events, with the field names of their JSON.
 import type { Role } from '../checks/verdict.js';
 
-/** These are the device's own claims, so escape them. */
+/** A device's description. These are the device's own claims, so escape them. */
 export interface EventDevice {
+  /** The name that the device gave itself, of at most 128 bytes. It may be empty. */
   name: string;
+  /** For example `web`. At most 64 bytes. */
   platform: string;
+  /** The release of your app that the device reported. At most 64 bytes. */
   app_version: string;
 }
 
+/** The session that an event is about. Escape its name, platform and app version. */
 export interface EventSession extends EventDevice {
+  /** 32 hexadecimal digits, as in {@link Session.id}. */
   id: string;
+  /** Tells the account's phone from the devices that were linked to it. */
   role: Role;
 }
 
+/** Who caused an event. */
 export type EventActor =
-  | { type: 'session'; id: string }
-  | { type: 'backend'; name: string; reason: string }
-  | { type: 'operator'; name: string };
+  | {
+      /** One of the account's devices. */
+      type: 'session';
+      /** That device's session id. */
+      id: string;
+    }
+  | {
+      /** A call of the backend API. */
+      type: 'backend';
+      /** The name of the backend key. */
+      name: string;
+      /** The call's {@link AccountChange.reason}. */
+      reason: string;
+    }
+  | {
+      /** An operator of the cluster. */
+      type: 'operator';
+      /** The operator's name in the audit trail. */
+      name: string;
+    };
 
+/** The fields of every event except `events.gap`. */
 export interface AccountEventData {
+  /** The id as the app knows it. */
   account: string;
   /** Present if the id is not UTF-8. `account` then has replacement characters. */
   account_hex?: string;
   /** Orders the events of one account. */
   sequence: number;
-  /** As in `Session`. Events from before cluster version 4 have none. */
+  /** As in {@link Session.generation}. Absent if the event was recorded without one. */
   generation?: number;
 }
 
+/** The fields of an event that adds or ends sessions. */
 export interface MembershipEventData extends AccountEventData {
+  /** The version of the account's session set after the change. */
   set_version: number;
 }
 
 /** The `data` of each type of event. */
 export interface EventData {
-  'account.registered': MembershipEventData & { session: EventSession };
-  'account.deleted': MembershipEventData & { actor: EventActor };
-  'account.locked': AccountEventData & { actor: EventActor };
-  'account.unlocked': AccountEventData & { actor: EventActor };
-  'session.linked': MembershipEventData & { session: EventSession; approver: string | null };
-  'session.ended': MembershipEventData & { session: EventSession; reason: string; actor: EventActor };
-  'primary.replaced': MembershipEventData & { session: EventSession };
+  /** A phone has created the account. */
+  'account.registered': MembershipEventData & {
+    /** The first primary. */
+    session: EventSession;
+  };
+  /** The account was erased. Delete your own data for it, unless that belongs to a later generation. */
+  'account.deleted': MembershipEventData & {
+    /** Who deleted it. */
+    actor: EventActor;
+  };
+  /** The account was locked. Sent only if the nodes have `events.locks = true`. */
+  'account.locked': AccountEventData & {
+    /** Who locked it. */
+    actor: EventActor;
+  };
+  /** The lock was lifted. Sent only if the nodes have `events.locks = true`. */
+  'account.unlocked': AccountEventData & {
+    /** Who unlocked it. */
+    actor: EventActor;
+  };
+  /** A companion was linked. Tell the owner, who may have been tricked into approving it. */
+  'session.linked': MembershipEventData & {
+    /** The new companion. */
+    session: EventSession;
+    /** The approving session's id. Null if the companion was readmitted after a disaster recovery. */
+    approver: string | null;
+  };
+  /** A session has ended. The middleware learns of that by itself, without this event. */
+  'session.ended': MembershipEventData & {
+    /** The device that was signed out. */
+    session: EventSession;
+    /** An {@link @kindred/sdk!EndReason | EndReason}, such as `SELF_LOGOUT`. */
+    reason: string;
+    /** Who ended it. */
+    actor: EventActor;
+  };
+  /** Another phone has become the primary. */
+  'primary.replaced': MembershipEventData & {
+    /** The new primary. */
+    session: EventSession;
+  };
+  /** A new phone asks to become the primary. Unless `wait_ms` is 0, tell the owner, who can then object. */
   'recovery.started': AccountEventData & {
+    /** The id that {@link KindredServer.cancelRecovery} takes. */
     recovery: string;
+    /** The new phone. */
     device: EventDevice;
+    /** Whether completing the recovery also ends all companions. */
     end_companions: boolean;
+    /** The waiting period. It is 0 for an ordinary login. */
     wait_ms: number;
   };
-  'recovery.cancelled': AccountEventData & { recovery: string; actor: EventActor };
-  'link.requested': AccountEventData & { device: EventDevice; location: string };
-  'handoff.stalled': AccountEventData & { session_id: string; side: 'source' | 'companion' };
-  /** Events up to `timestamp` are missing. */
-  'events.gap': { reason: 'expired' | 'rolled_back' };
+  /** A pending recovery was stopped before it replaced the primary. */
+  'recovery.cancelled': AccountEventData & {
+    /** The id from `recovery.started`. */
+    recovery: string;
+    /** Who stopped it. */
+    actor: EventActor;
+  };
+  /** A companion waits for its code to be typed. Anyone who knows the account's id can cause this. */
+  'link.requested': AccountEventData & {
+    /** The waiting companion. */
+    device: EventDevice;
+    /** Its network or place. Untrusted text. */
+    location: string;
+  };
+  /** A history handoff waits for a silent device, which a push message may wake. */
+  'handoff.stalled': AccountEventData & {
+    /** The id of the session that receives the history. */
+    session_id: string;
+    /** The side that has to act. */
+    side: 'source' | 'companion';
+  };
+  /** Events are missing or were undone. List the sessions that you mirror again. */
+  'events.gap': {
+    /**
+     * With `expired`, events up to `timestamp` are missing. With `rolled_back`, a restore or a disaster recovery may
+     * have undone changes, so repeat your recent sign-outs, revocations, locks and deletions.
+     */
+    reason: 'expired' | 'rolled_back';
+  };
 }
 
-/** An event may arrive twice, with the same `id`. A newer cluster may send other types, which you should ignore. */
+/**
+ * An event may arrive twice, with the same `id`. A newer cluster may send other types, which you should ignore.
+ *
+ * {@link EventData} lists the types and their `data`. `timestamp` is in RFC 3339.
+ */
 export type KindredEvent = {
-  [Type in keyof EventData]: { id: string; type: Type; timestamp: string; data: EventData[Type] };
+  [Type in keyof EventData]: {
+    /** The key by which to deduplicate. */
+    id: string;
+    /** A key of {@link EventData}. Testing it narrows the type of `data`. */
+    type: Type;
+    /** When it happened, in RFC 3339. To order an account's events, use `data.sequence`. */
+    timestamp: string;
+    /** The fields that {@link EventData} lists for this type. */
+    data: EventData[Type];
+  };
 }[keyof EventData];

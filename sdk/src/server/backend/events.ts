@@ -4,6 +4,7 @@ import type { JsonObject } from '../json.js';
 import type { KindredEvent } from './event-types.js';
 import { reconnectDelayMs, type Transport } from './transport.js';
 
+/** Where {@link KindredServer.events} starts, and how it reports its position. */
 export interface EventStreamOptions {
   /** Resumes after the events that this cursor covers. Null and the empty string count as none. */
   cursor?: string | null;

@@ -2,6 +2,7 @@
 // nothing from the request but letters and normalized URLs.
 import { QUOTED_METHOD_CHARS_MAX, QUOTED_URL_CHARS_MAX } from '../limits.js';
 
+/** The `primary` is the phone that passed the app's login. A `companion` was approved by a linked device. */
 export type Role = 'primary' | 'companion';
 
 /** The session whose token was accepted. */
@@ -10,9 +11,9 @@ export interface Session {
   readonly account: string;
   /** 32 hexadecimal digits. */
   readonly id: string;
-  /** Undefined for a token that a node of release 0.2.0 issued. */
+  /** Undefined if the token names no role. To admit only the phone, compare it with `primary`. */
   readonly role: Role | undefined;
-  /** Tells apart the accounts of a reused id. It is 0 for the first. Tokens from before release 0.4.0 have none. */
+  /** Tells apart the accounts of a reused id. It is 0 for the first, and absent if the token names none. */
   readonly generation?: number;
 }
 
