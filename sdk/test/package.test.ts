@@ -67,23 +67,12 @@ test('the code of SERVER.md checks requests, sockets and webhooks', async () => 
   await install(...['express', 'ws'].map((name) => `${name}@${packages[`node_modules/${name}`].version}`));
   const { port } = new URL(await unusedUrl());
   const [serverCode, deviceCode] = codeOf('SERVER.md').map((code) => code.replaceAll('3000', port));
-  const linkedDevice = `
-    import { Kindred, memoryStorage } from '@kindred/sdk';
-    globalThis.WebSocket ??= (await import('ws')).WebSocket;
-    const open = (name) => Kindred.open({ url: '${cluster.url}', storage: memoryStorage(), device: { name } });
-    const phone = await open('phone');
-    await phone.register({ account: 'bea' });
-    const kindred = await open('laptop');
-    await kindred.link({ onQr: async (qr) => (await phone.scan(qr)).approve() });
-    ${deviceCode}
-    await new Promise((resolve) => socket.addEventListener('message', resolve));
-    await kindred.fetch('http://localhost:${port}/api/password', { method: 'POST' });`;
   writeFileSync(join(cwd, 'server.mjs'), serverCode);
-  writeFileSync(join(cwd, 'device.mjs'), linkedDevice);
+  writeFileSync(join(cwd, 'device.mjs'), deviceCode);
 
   const server = node(['server.mjs'], { PORT: port });
   expect(await server.nextLine()).toBe('Listening');
-  const device = node(['device.mjs']);
+  const device = node(['device.mjs', 'bea']);
   let output = '';
   while (!/^\d+\n/m.test(output)) output += `${await device.nextLine()}\n`;
   expect(output).toMatch(
