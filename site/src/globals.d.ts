@@ -2,11 +2,12 @@
 
 declare const path_to_root: string;
 
-declare const search: { doc_urls: string[] };
+declare const search: { doc_urls: string[]; index: { documentStore: { docs: Record<string, SearchResult['doc']> } } };
 
 interface SearchResult {
   /** An index into `search.doc_urls`. */
   ref: string;
+  doc: { body: string };
   score: number;
 }
 

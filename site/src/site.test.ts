@@ -12,6 +12,8 @@ const report = (problem: string) => problems.push(`${page.url()}: ${problem}`);
 page.on('pageerror', (error) => report(error.message));
 page.on('request', (request) => request.url().startsWith('file:') || report(`requests ${request.url()}`));
 page.on('requestfailed', (request) => {
+  // Under file://, TypeDoc falls back to icons that a script inserts.
+  if (request.url().endsWith('/assets/icons.svg')) return;
   if (request.failure()?.errorText !== 'net::ERR_ABORTED') report(`cannot load ${request.url()}`);
 });
 
@@ -56,6 +58,11 @@ await describe('the site', () => {
       await page.waitForLoadState();
       assert.match(page.url(), new RegExp(`/how-to/${guide}.html`));
     }
+  });
+
+  void test('search finds a part of a dotted name', async () => {
+    await visit(page, 'index.html?search=replace_after');
+    await page.locator('#mdbook-searchresults a[href*="manage-nodes"]').first().waitFor();
   });
 
   void test('the API references open', async () => {

@@ -7,6 +7,8 @@ import { codeBlock, type Link, type Page, readPage, replaceLinks } from './markd
 import { MERMAID, read, ROOT } from './repository.js';
 
 const SUMMARY = 'docs/SUMMARY.md';
+/** The Markdown in sdk/typedoc belongs to that API reference. */
+const PAGE = /^(?!sdk\/typedoc\/).*\.md$/;
 const IMAGE = /\.(png|svg|jpg)$/;
 /** For the extensions that the highlighter does not know. */
 const LANGUAGES: Record<string, string> = { conf: 'nginx', proto: 'cpp', service: 'ini', tsx: 'ts' };
@@ -24,7 +26,7 @@ export class Stage {
   ) {
     const listed = this.summary.links.map(({ url }) => join('docs', url));
     this.pages = listed.filter((path) => existsSync(join(ROOT, path))).map(readPage);
-    for (const path of tracked.filter((path) => path.endsWith('.md') && !listed.includes(path))) {
+    for (const path of tracked.filter((path) => PAGE.test(path) && !listed.includes(path))) {
       this.problems.add(`${path} is not in the sidebar; add it to ${SUMMARY}`);
     }
   }
@@ -39,6 +41,7 @@ export class Stage {
 
     this.copy('site/book.toml', '../book.toml');
     this.copy('site/theme', '../theme');
+    this.copy('site/theme/ranking.js', 'ranking.js');
     this.copy('web/public/icon.svg', '../theme/favicon.svg');
     this.copy(join(MERMAID, 'dist/mermaid.tiny.js'), 'mermaid/mermaid.js');
     this.copy(join(MERMAID, 'LICENSE'), 'mermaid/LICENSE');

@@ -23,9 +23,14 @@
       suppressErrorRendering: true,
       theme: colorScheme === 'dark' ? 'dark' : 'neutral',
       fontFamily,
-      themeVariables: { fontFamily, edgeLabelBackground: backgroundColor, actorLineColor: '#8886' },
-      flowchart: { nodeSpacing: 25, rankSpacing: 40, padding: 10 },
-      sequence: { actorMargin: 20, width: 100, height: 45, diagramMarginX: 5 },
+      themeVariables: {
+        fontFamily,
+        edgeLabelBackground: backgroundColor,
+        clusterBkg: backgroundColor,
+        actorLineColor: '#8886',
+      },
+      flowchart: { nodeSpacing: 25, padding: 10 },
+      sequence: { actorMargin: 10, width: 80, height: 45, diagramMarginX: 5 },
     });
     for (const [index, { figure, code }] of diagrams.entries()) {
       try {

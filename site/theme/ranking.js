@@ -1,5 +1,6 @@
 // Reorders search results. mdBook has no weights for pages, and its scores favour the short sections of references.
-(() => {
+
+function installRanking() {
   /**
    * The first match counts. Guides have the weight 1.
    * @type {[RegExp, number][]}
@@ -14,12 +15,24 @@
   const WORD_BOOST = 4;
   const original = elasticlunr.Index.prototype.search;
 
+  /**
+   * The index splits words only at spaces and hyphens, so it misses `signOut` in `kindred.signOut(account)`.
+   * @type {(query: string, found: SearchResult[]) => SearchResult[]}
+   */
+  const addSubstringMatches = (query, found) => {
+    const refs = new Set(found.map(({ ref }) => ref));
+    const missed = Object.entries(search.index.documentStore.docs).filter(
+      ([ref, doc]) => !refs.has(ref) && doc.body.toLowerCase().includes(query.toLowerCase()),
+    );
+    return [...found, ...missed.map(([ref, doc]) => ({ ref, doc, score: found.at(-1)?.score ?? 1 }))];
+  };
+
   /** @type {(query: string, options: object) => SearchResult[]} */
   elasticlunr.Index.prototype.search = function (query, options) {
     /** @param {string} words */
     const find = (words) => original.call(this, words, options);
     const sectionsByWord = elasticlunr.tokenizer(query).map((word) => new Set(find(word).map(({ ref }) => ref)));
-    const results = find(query);
+    const results = addSubstringMatches(query, find(query));
     for (const result of results) {
       const url = search.doc_urls[Number(result.ref)] ?? '';
       const weight = WEIGHTS.find(([pages]) => pages.test(url))?.[1] ?? 1;
@@ -28,4 +41,14 @@
     }
     return results.sort((a, b) => b.score - a.score);
   };
-})();
+}
+
+// A URL with a query is searched as soon as the index has loaded, which can be before mdBook's `additional-js` runs.
+// head.hbs therefore loads this file, and the capturing listener runs before mdBook's own.
+document.addEventListener(
+  'load',
+  ({ target }) => {
+    if (target instanceof Element && target.id === 'mdbook-search-index') installRanking();
+  },
+  { capture: true },
+);
