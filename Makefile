@@ -231,7 +231,7 @@ check-workflows: ## run actionlint
 check-dependencies: ## check the licenses, bans and sources of all crates against deny.toml
 	@"$$(scripts/tool cargo-deny)" --locked check licenses bans sources
 
-check-python: ## run ruff and mypy
+check-python: ## run ruff and mypy, and check the Python package's docstrings and examples
 	@"$$(scripts/tool ruff)" format --no-cache --check --quiet --config tests/ruff.toml $(LINTED_PYTHON)
 	@"$$(scripts/tool ruff)" check --no-cache --quiet --config tests/ruff.toml $(LINTED_PYTHON)
 	@"$$(scripts/tool mypy)" --strict --cache-dir "$(CARGO_TARGET_DIR)/mypy" tests/kubernetes tests/image \
@@ -244,7 +244,7 @@ check-web: $(NPM_PACKAGES) ## run ESLint and tsc, and check that the generated c
 check-site: site/node_modules/.package-lock.json ## check the manual's links, anchors, diagrams and sidebar
 	@npm --prefix site run --silent build -- --check
 
-check-android: ## run ktlint
+check-android: ## run ktlint, and check the Kotlin API's comments and page
 	@scripts/android check
 
 web: $(NPM_PACKAGES) ## regenerate the SDK's protobuf code and the demo app's bundle
@@ -254,8 +254,10 @@ web: $(NPM_PACKAGES) ## regenerate the SDK's protobuf code and the demo app's bu
 %/node_modules/.package-lock.json: %/package-lock.json
 	@npm --prefix $* ci --no-audit --no-fund
 
-references: ## regenerate the tables of docs/reference from the code
-	@UPDATE_REFERENCES=1 cargo test --quiet --workspace --bin kindred references
+references: build ## regenerate the pages of docs/reference from the code
+	@UPDATE_REFERENCES=1 $(NEXTEST) --workspace --ignore-default-filter -E 'test(/references(::|_are_current)/)'
+	@UPDATE_REFERENCES=1 "$$(scripts/tool python)" -m pytest --quiet -p no:cacheprovider tests/deploy/test_chart_reference.py
+	@scripts/android docs
 
 site: sdk/node_modules/.package-lock.json site/node_modules/.package-lock.json rustdoc ## write the manual and the API references to site/out
 	@rm -rf "$(API_DIR)" && mkdir "$(API_DIR)"

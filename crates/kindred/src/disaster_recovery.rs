@@ -20,6 +20,8 @@ use serde_json::{Value, json};
 use crate::peer_cache;
 use crate::progress::spinner;
 
+const METADATA_SHARD: ShardId = ShardId(1);
+
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
@@ -148,6 +150,7 @@ impl Report<'_> {
         &self.config.node.name
     }
 
+    /// In JSON, the metadata shard is also `directory`, because scripts may rely on that.
     fn region(&self, source: &ShardSource) -> &str {
         let home = source.home.and_then(|home| self.config.cluster.regions.get(usize::from(home.0)));
         home.map_or("directory", String::as_str)
@@ -196,7 +199,7 @@ impl Report<'_> {
                 let Some(replica) = found.shards.get(&source.shard) else { continue };
                 rows.add_row([
                     source.shard.to_string(),
-                    self.region(source).to_owned(),
+                    if source.shard == METADATA_SHARD { "metadata" } else { self.region(source) }.to_owned(),
                     found.node.clone(),
                     replica.last.to_string(),
                     replica.term.to_string(),

@@ -94,3 +94,8 @@ fn dispatch(Cli { command, output }: Cli) -> anyhow::Result<u8> {
 fn block_on<T>(command: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(command)
 }
+
+#[test]
+fn references_are_current() {
+    kindred_references::commands::check_tool::<Cli>("sim");
+}

@@ -177,6 +177,11 @@ impl Args {
     }
 }
 
+#[test]
+fn references_are_current() {
+    kindred_references::commands::check_tool::<Args>("bench");
+}
+
 #[cfg(test)]
 mod tests {
     use clap::Parser;

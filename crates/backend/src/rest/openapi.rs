@@ -80,11 +80,19 @@ fn object<const N: usize>(fields: [(&str, Value); N]) -> Value {
     json!({ "type": "object", "properties": properties, "required": required })
 }
 
+fn described(mut schema: Value, description: &str) -> Value {
+    schema["description"] = description.into();
+    schema
+}
+
 fn error() -> Value {
-    let text = || of_type("string");
-    let flag = of_type("boolean");
-    let number = of_type("integer");
-    object([("reason", text()), ("message", text()), ("retryable", flag), ("retry_after_ms?", number)])
+    let error = object([
+        ("reason", described(of_type("string"), "The name of the cause, such as `ACCOUNT_NOT_FOUND`.")),
+        ("message", described(of_type("string"), "The cause and advice, for a developer. Its wording may change.")),
+        ("retryable", described(of_type("boolean"), "Whether the same request may succeed later.")),
+        ("retry_after_ms?", described(of_type("integer"), "How long to wait before a retry.")),
+    ]);
+    described(error, "The body of every response whose status is not 200.")
 }
 
 fn event() -> Value {
@@ -93,14 +101,22 @@ fn event() -> Value {
     let data =
         object([("account?", text()), ("generation?", number()), ("sequence?", number()), ("set_version?", number())]);
     let time = json!({ "type": "string", "format": "date-time" });
-    let mut event = object([("id", text()), ("type", text()), ("timestamp", time), ("data", data)]);
-    event["description"] = "Also the body of a webhook. docs/reference/backend.md lists each type's data.".into();
-    event
+    let event = object([
+        ("id", described(text(), "The same in every delivery of the event. Use it to ignore duplicates.")),
+        ("type", described(text(), "Such as `session.ended`. Ignore an event of an unknown type.")),
+        ("timestamp", described(time, "When the event happened, in the format of RFC 3339.")),
+        ("data", described(data, "Each type adds fields, which docs/reference/backend.md lists.")),
+    ]);
+    described(event, "Something that happened to an account. It is also the body of a webhook.")
 }
 
 fn events_line() -> Value {
     let checkpoint = object([("type", json!({ "const": "checkpoint" })), ("cursor", of_type("string"))]);
-    json!({ "anyOf": [reference("Event"), checkpoint] })
+    let lines = [
+        described(reference("Event"), "The next event."),
+        described(checkpoint, "Store the cursor once you have handled all earlier lines, and resume from it."),
+    ];
+    described(json!({ "anyOf": lines }), "Each line is one JSON object.")
 }
 
 fn follow_line() -> Value {
@@ -146,16 +162,18 @@ fn follow_line() -> Value {
             ]),
         ),
     ];
-    let lines = lines.map(|(description, mut schema)| {
-        schema["description"] = description.into();
-        schema
-    });
+    let lines = lines.map(|(description, schema)| described(schema, description));
     json!({ "description": "Ignore a line of an unknown type.", "anyOf": lines })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn references_are_current() {
+        kindred_references::check("http-api.md", &kindred_references::openapi::sections(&document()));
+    }
 
     #[test]
     fn every_reference_resolves_and_every_call_is_described() {

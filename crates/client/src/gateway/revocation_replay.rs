@@ -92,9 +92,10 @@ async fn lost_revocations(
 
 /// Reports the `lost` revocations to `shard`, retrying until the cluster accepts or permanently refuses them.
 async fn remind(client: &Client, shard: u32, lost: &[EndedSession]) {
-    if !lost.is_empty() {
-        tracing::info!(shard, sessions = lost.len(), "replaying revocations that the cluster lost in a recovery");
+    if lost.is_empty() {
+        return tracing::info!(shard, "no replay is needed: the recovered shard has all of this gateway's revocations");
     }
+    tracing::info!(shard, sessions = lost.len(), "replaying revocations that the cluster lost in a recovery");
     for batch in lost.chunks(SESSIONS_PER_QUERY_MAX) {
         let mut after = Some(Bytes::new());
         while let Some(at) = after.take() {
@@ -111,6 +112,7 @@ async fn remind(client: &Client, shard: u32, lost: &[EndedSession]) {
             }
         }
     }
+    tracing::info!(shard, "finished the replay of revocations");
 }
 
 impl Client {

@@ -1,28 +1,32 @@
-//! cli.md, from clap's commands and the exit codes.
+//! cli.md and the pages below it, from clap's commands and the exit codes.
 
-use clap::{Command, CommandFactory as _};
+use clap::CommandFactory as _;
 use kindred_cli::output::exit;
+use kindred_references::commands::{sections, visible};
 
 use super::{check, doc_comment, read, summary, table};
 
-/// Lists the commands directly below `parent`, followed by a section for each group of commands.
-fn section(path: &str, parent: &Command) -> String {
-    let mut commands = format!("## {path}\n\n");
-    let mut groups = String::new();
-    for command in parent.get_subcommands().filter(|command| !command.is_hide_set()) {
-        let name = command.get_name();
-        let about = command.get_about().unwrap_or_else(|| panic!("`{path} {name}` needs a doc comment"));
-        if command.has_subcommands() {
-            groups += &section(&format!("{path} {name}"), command);
-        } else {
-            commands += &format!("- `{name}`: {}.\n", summary(&about.to_string()));
-        }
-    }
-    format!("{commands}\n{groups}")
-}
+const PAGES: [(&str, &[&str]); 3] = [
+    ("servers", &["serve", "dev", "gateway", "edge", "recover", "keys", "certificates", "config", "completion"]),
+    ("devices", &["phone", "companion", "token"]),
+    ("ctl", &["ctl"]),
+];
 
 #[test]
-fn page_is_current() {
+fn pages_are_current() {
+    let mut kindred = crate::Cli::command();
+    kindred.build();
+    for (page, names) in PAGES {
+        let commands = names.iter().map(|name| sections(kindred.find_subcommand(name).unwrap(), &[]));
+        check(&format!("cli/{page}.md"), &[commands.collect()]);
+    }
+    let commands = visible(&kindred).map(|command| {
+        let name = command.get_name();
+        // Any other command starts a program that checks a page of its own. Without that page, the link is broken.
+        let page = PAGES.iter().find(|(_, names)| names.contains(&name)).map_or(name, |(page, _)| page);
+        [format!("[`{name}`](cli/{page}.md#kindred-{name})"), summary(&command.get_about().unwrap().to_string())]
+    });
+
     let source = read("crates/cli/src/output.rs");
     let codes = [
         ("OK", exit::OK),
@@ -32,5 +36,5 @@ fn page_is_current() {
         ("UNAVAILABLE", exit::UNAVAILABLE),
     ];
     let codes = codes.map(|(name, code)| [code.to_string(), doc_comment(&source, &format!("const {name}:"))]);
-    check("cli.md", &[section("kindred", &crate::Cli::command()), table(["Code", "Meaning"], codes)]);
+    check("cli.md", &[table(["Command", "Purpose"], commands), table(["Code", "Meaning"], codes)]);
 }

@@ -1,47 +1,14 @@
-//! Generates the tables of the reference pages in docs/reference from the code. Each test fails if its page is stale,
-//! and rewrites it instead when `make references` runs it.
-//!
-//! A page's text outside the markers [`BEGIN`] and [`END`] is written by hand.
+//! Generates most pages of docs/reference from the code. Each test fails if its page is stale, and rewrites it instead
+//! when `make references` runs it.
 
-mod api;
 mod cli;
 mod configuration;
+mod errors;
+mod grpc;
 mod limits;
 mod metrics;
 
-use std::path::{Path, PathBuf};
-
-const BEGIN: &str = "<!-- make references -->\n";
-const END: &str = "<!-- end -->\n";
-
-/// Compares the generated blocks of a page, in their order, with `blocks`.
-fn check(page: &str, blocks: &[String]) {
-    let path = format!("docs/reference/{page}");
-    let current = read(&path);
-    let expected = with_blocks(&current, blocks);
-    if std::env::var_os("UPDATE_REFERENCES").is_some() {
-        return std::fs::write(root().join(path), expected).unwrap();
-    }
-    let difference = current.lines().zip(expected.lines()).find(|(current, expected)| current != expected);
-    assert!(current == expected, "{path} is stale; run `make references`. First difference: {difference:#?}");
-}
-
-fn with_blocks(page: &str, blocks: &[String]) -> String {
-    assert_eq!(page.matches(BEGIN).count(), blocks.len(), "each generated block starts with {BEGIN}");
-    let mut parts = page.split(BEGIN);
-    let mut text = parts.next().unwrap().to_owned();
-    for (part, block) in parts.zip(blocks) {
-        let (_, after) = part.split_once(END).unwrap_or_else(|| panic!("each generated block ends with {END}"));
-        text += &format!("{BEGIN}\n{}\n\n{END}{after}", block.trim());
-    }
-    text
-}
-
-fn table<const N: usize>(header: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
-    let line = |cells: [String; N]| format!("| {} |\n", cells.map(|cell| cell.replace('|', "\\|")).join(" | "));
-    let rows: String = rows.into_iter().map(line).collect();
-    format!("{}{}|\n{rows}\n", line(header.map(str::to_owned)), "|---".repeat(N))
-}
+use kindred_references::{check, read, root, table};
 
 /// The first clause of a comment, on one line.
 fn summary(comment: &str) -> String {
@@ -71,21 +38,6 @@ fn in_units(number: u64, units: &[(u64, u64, &str)]) -> String {
 /// Milliseconds, as the configuration file accepts them.
 fn duration(ms: u64) -> String {
     in_units(ms, &[(86_400_000, 7, "d"), (3_600_000, 1, "h"), (60_000, 1, "m"), (1_000, 1, "s"), (1, 0, "ms")])
-}
-
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
-}
-
-fn read(path: impl AsRef<Path>) -> String {
-    let path = root().join(path);
-    std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
-}
-
-#[test]
-fn only_the_marked_text_is_replaced() {
-    let page = |block: &str| format!("before\n{BEGIN}\n{block}\n\n{END}after\n");
-    assert_eq!(with_blocks(&page("stale"), &["fresh\n".to_owned()]), page("fresh"));
 }
 
 #[test]

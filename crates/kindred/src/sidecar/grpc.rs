@@ -15,7 +15,7 @@ use super::dpop::Checker;
 use super::operations::Readiness;
 use super::{check, envoy};
 
-const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/served_descriptor.bin"));
+pub(crate) const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/served_descriptor.bin"));
 const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const HEALTH_REQUEST_BYTES_MAX: usize = 1_024;
 const TRACED_METHODS: [&str; 3] = [

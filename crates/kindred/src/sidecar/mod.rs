@@ -10,7 +10,7 @@
 mod check;
 pub(crate) mod dpop;
 mod envoy;
-mod grpc;
+pub(crate) mod grpc;
 mod http;
 pub(crate) mod metrics;
 mod oauth;
@@ -72,7 +72,7 @@ pub struct Args {
     #[arg(long, value_name = "COUNT", default_value_t = 1_000_000,
           value_parser = clap::value_parser!(u64).range(1_000..=100_000_000))]
     tokens: u64,
-    /// Refuse the tokens of a locked account as STALE. It needs cluster version 4.
+    /// Refuse the tokens of a locked account as STALE. By default, tokens issued before the lock keep working.
     #[arg(long)]
     enforce_locks: bool,
     #[command(flatten)]
@@ -82,7 +82,7 @@ pub struct Args {
     /// Introspection then needs no proof, even with --require-dpop.
     #[arg(long, requires = "listen_oauth")]
     introspect_cnf: bool,
-    /// Log filter.
+    /// Log filter: a level and optional module=level directives, such as warn,kindred_client=debug.
     #[arg(long, default_value = "info", value_parser = kindred_cli::log_filter::flag)]
     log: String,
     /// Exit when standard input closes, so that the process does not outlive its parent.

@@ -107,7 +107,8 @@ async fn a_restore_undoes_no_sign_out_and_a_lost_session_can_be_signed_out() {
             "backup restore backups --backup-key backup.key --config kindred.toml --accept-loss {cluster}"
         ));
         site.node.spawn().unwrap();
-        let _gateway = site.gateway(flags).await;
+        let gateway = site.gateway(flags).await;
+        gateway.wait_logged("finished the replay").await;
         wait_for("the replay", async || {
             match validate(&site.operator, &stolen.account, &stolen.session, Level::Linearizable).await {
                 ValidationResult::SignedOut => Ok(()),

@@ -50,6 +50,9 @@ async fn recovery_from_one_node_keeps_all_sessions() {
         let name = users.cluster().to_string();
         assert_eq!((&dry_run["cluster"], &dry_run["whole"]), (&Value::from(&*name), &Value::from(false)));
         assert_eq!(dry_run["shards"].as_array().unwrap().len(), cluster.shard_map().shards().len());
+        let report = kindred().unwrap().args(["recover", "--config"]).arg(cluster.nodes[SURVIVOR].config()).output();
+        let report = String::from_utf8(report.unwrap().stdout).unwrap();
+        assert!(report.lines().any(|row| row.split_whitespace().take(2).eq(["1", "metadata"])), "{report}");
         assert_refused(&recover(&cluster, &["--accept-loss", "another"]), 2, &name);
         let with_another = json_output(&recover(&cluster, &["--also", old_data.to_str().unwrap()]));
         assert_eq!(with_another["whole"], true, "two of three would have been enough");

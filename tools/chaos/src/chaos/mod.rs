@@ -178,3 +178,8 @@ async fn terms(failpoints: &FailpointClients) -> u64 {
     }
     highest.values().sum()
 }
+
+#[test]
+fn references_are_current() {
+    kindred_references::commands::check_tool::<Args>("chaos");
+}

@@ -109,3 +109,8 @@ async fn start_cluster(
     narrator.end(&run.recorder);
     Ok((cluster, failpoints, harness))
 }
+
+#[test]
+fn references_are_current() {
+    kindred_references::commands::check_tool::<Args>("demo");
+}
