@@ -13,5 +13,4 @@ mod quickstart;
 mod scale;
 pub mod stateful_set;
 mod status;
-mod tutorial;
 mod typed_code;
