@@ -81,10 +81,16 @@ fn entry(key: &str, comment: &str, values: Values<'_>) -> String {
         Value::Number(ms) if key.ends_with("_ms") => ("#", duration(ms.as_u64().unwrap()).into(), ""),
         default => ("#", default.clone(), ""),
     };
-    let value = toml::Value::try_from(value).unwrap_or_else(|_| panic!("{key} needs a value in examples.toml"));
+    assert!(!value.is_null(), "{key} needs a value in examples.toml");
     let name = key.rsplit('.').next().unwrap().trim_end_matches("_ms");
     let comment = wrap(&format!("{comment} {}", range.unwrap_or_default()), "# ", COMMENT_COLUMNS);
-    format!("{comment}{mark}{name} = {value}{note}\n")
+    format!("{comment}{mark}{name} = {}{note}\n", to_toml(&value))
+}
+
+/// TOML spells scalars and arrays as JSON does.
+fn to_toml(value: &Value) -> String {
+    let Value::Object(table) = value else { return value.to_string() };
+    format!("{{ {} }}", table.iter().map(|(key, value)| format!("{key} = {value}")).collect::<Vec<_>>().join(", "))
 }
 
 /// Loads all blocks as one file: as they are, and with every default spelled out.
