@@ -23,7 +23,7 @@ def generated() -> str:
         "--dry-run",
     )
     # helm-docs exits with 0 after an error in the template.
-    assert text.startswith("# Helm chart values"), "helm-docs could not render deploy/helm/chart-values.md.gotmpl"
+    assert text.startswith("# Helm chart values"), "helm-docs could not render its template"
     return text.rstrip() + "\n"
 
 

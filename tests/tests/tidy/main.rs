@@ -55,6 +55,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "core wire store replica admission health frontend node client cli check model recorder schemas machine",
     ),
     // Judges encoded entries by the released schemas alone.
+    ("references", ""),
     ("schemas", ""),
     // Replaces a libc function, so no shipped crate may link it.
     ("machine", ""),
