@@ -58,7 +58,7 @@ test('a reader can follow the tutorial', async ({ browser, newProfile }) => {
   const exports = await dev.prints(/From another terminal:\n(.*\n.*\n)/);
   const run = (value?: string) => startNext(directory, exports, value);
   await run().prints(/registered.*\n.*linked/);
-  await run(await dev.prints(/amsterdam-0 .*? (\d+) /)).succeeds();
+  await run(await dev.prints(/boston-0 .*? (\d+) /)).succeeds();
 
   const tablet = run();
   await phone.getByLabel(nextLabel()).fill(await tablet.prints(/^(kindred:\S+)\n/m));
