@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::output::{duration, fields, timestamp};
 
 /// The actor that the cluster records for the start of a recovery.
-pub(crate) const RECOVERY_ACTOR: &str = "account recovery";
+pub const RECOVERY_ACTOR: &str = "account recovery";
 
 pub fn describe_tombstone(tombstone: &pb::Tombstone) -> String {
     if tombstone.stub {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use http::{StatusCode, Uri};
-use kindred_cli::records::{describe_account_recovery, describe_moves, describe_suspension, role};
+use kindred_cli::records::{RECOVERY_ACTOR, describe_account_recovery, describe_moves, describe_suspension, role};
 use kindred_cli::timeline::{Entry, Timeline, TimelineError, describe_audit_event};
 use kindred_client::Error;
 use kindred_core::id::{AccountId, SessionId, hex};
@@ -154,6 +154,7 @@ fn session_cell(id: &[u8], names: &Names) -> Cell {
 fn operator_cell(name: &str) -> Cell {
     match kindred_cli::records::backend_actor(name) {
         Some((backend, reason)) => Cell::text(format!("{backend} ({reason})")).note("a backend"),
+        None if name == RECOVERY_ACTOR => Cell::text("the new device"),
         None => Cell::text(or(name, "unnamed")).note("an operator"),
     }
 }

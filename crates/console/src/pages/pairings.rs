@@ -28,7 +28,8 @@ pub(super) fn section(read: &Result<GetPairingsReply, Error>) -> Section {
         ]
     });
     let table = Table::new("Recent pairings", ["Opened", "Device", "Scanned by", "State", "What happened"], rows);
-    let mut section = section.with(table.or_empty("The account has not scanned a ticket recently."));
+    let empty = "There is no recent pairing to show. A link whose session has ended appears in the timeline instead.";
+    let mut section = section.with(table.or_empty(empty));
     // A handoff may be begun again after its ticket was removed.
     for (handoff, status) in handoffs.iter().filter_map(|handoff| Some((handoff, handoff.status.as_ref()?))) {
         if !tickets.iter().any(|ticket| ticket.handoff.is_some() && ticket.session == status.companion) {

@@ -3,7 +3,7 @@
 use kindred_client::Qr;
 use kindred_core::model::{Device, Requester};
 use kindred_tests::run_test;
-use kindred_tests::users::PendingTicket;
+use kindred_tests::users::{PendingTicket, device_info};
 
 use super::{Console, PAGES};
 use crate::support::{ctl, start_with_users};
@@ -47,6 +47,10 @@ async fn lookups_follow_a_pairing_and_show_users_text_as_text() {
         let why = "Unlinked from the primary device";
         assert_inert(&console.wait_shows(&account, &[why, ESCAPED, "The digest chain is verified"]).await);
         assert_inert(&console.wait_shows("/health", &[why, "Failure reasons"]).await);
+        let new_phone = users.new_device();
+        let info = device_info("phone");
+        client.start_recovery(&new_phone, &phone.account, &info, false, users.request_id()).await.unwrap();
+        console.wait_shows(&account, &["recovery started", "the new device"]).await;
         ctl(&cluster, &["account", &phone.account.to_string(), "delete", "--yes"]).await.unwrap().unwrap();
         let deleted = format!("{account}&session={}", phone.session);
         console.wait_shows(&deleted, &["The account was deleted", "No such account"]).await;
