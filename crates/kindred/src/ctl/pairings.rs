@@ -8,6 +8,8 @@ use kindred_core::id::{AccountId, hex};
 use kindred_wire::pb::status::v1 as pb;
 use serde_json::{Value, json};
 
+const NONE: &str = "The account has no recent pairing or handoff. `timeline` shows links whose sessions have ended.";
+
 pub(super) async fn run(client: &Client, account: &AccountId, output: Output) -> anyhow::Result<()> {
     let pb::GetPairingsReply { tickets, handoffs } = client.pairings(account).await.rpc_context("pairings")?;
     let value = json!({ "tickets": json_list(&tickets, ticket_json), "handoffs": json_list(&handoffs, handoff_json) });
@@ -16,8 +18,7 @@ pub(super) async fn run(client: &Client, account: &AccountId, output: Output) ->
     let others = handoffs.iter().filter(|handoff| !is_shown(handoff));
     let others = others.map(|it| fields(&[("session", companion(it)), ("now", printable(&it.explanation))]));
     let text = tickets.iter().map(describe).chain(others).collect::<Vec<_>>().join("\n");
-    output
-        .print(&value, if text.is_empty() { "The account has no recent pairing or handoff." } else { text.trim_end() })
+    output.print(&value, if text.is_empty() { NONE } else { text.trim_end() })
 }
 
 fn companion(handoff: &pb::HandoffSummary) -> String {

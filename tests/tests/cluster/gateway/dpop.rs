@@ -130,7 +130,7 @@ pub async fn assert_copied_tokens_are_useless(
 }
 
 /// Waits, because a new sidecar without nonces refuses what its predecessor may have accepted.
-async fn wait_valid(sidecar: &Sidecar, headers: impl AsyncFn() -> String) {
+pub async fn wait_valid(sidecar: &Sidecar, headers: impl AsyncFn() -> String) {
     wait_outcome(sidecar, "VALID", headers).await;
 }
 

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use kindred_tests::http::send_request;
 use kindred_tests::{kindred, run_test};
 
-use super::dpop::{FORWARDED, Holder, check, header, signed};
+use super::dpop::{FORWARDED, Holder, check, header, signed, wait_valid};
 use super::sidecar::Sidecar;
 use super::sidecar::plain::checks_client::ChecksClient;
 use super::sidecar::plain::{RecheckRequest, Verdict};
@@ -40,10 +40,11 @@ async fn sidecars_share_nonces_through_a_rotation_name_replays_and_end_streams()
         let owner = Holder { device: laptop.device.clone(), token: site.token(&laptop).await };
         let old = start(&site).await;
         let request = signed(&owner, &old).await;
-        site.ctl("keys rotate");
+        site.ctl("keys rotate --now");
         let new = start(&site).await;
         let id = proof_id(&new, &request).await;
         assert_eq!(proof_id(&old, &request).await, id);
+        wait_valid(&old, async || signed(&owner, &new).await).await;
         assert_ne!(proof_id(&old, &signed(&owner, &new).await).await, id);
 
         let with_cookie = async |bytes| format!("{}cookie: {}\r\n", signed(&owner, &new).await, "c".repeat(bytes));
