@@ -7,7 +7,7 @@ declare const search: { doc_urls: string[]; index: { documentStore: { docs: Reco
 interface SearchResult {
   /** An index into `search.doc_urls`. */
   ref: string;
-  doc: { body: string };
+  doc: { title: string; body: string };
   score: number;
 }
 

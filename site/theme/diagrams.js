@@ -13,6 +13,10 @@
   if (diagrams.length === 0) return;
 
   let drawnScheme = '';
+  let hasReaderMoved = false;
+  for (const type of ['wheel', 'pointerdown', 'keydown']) {
+    addEventListener(type, () => (hasReaderMoved = true), { once: true, passive: true });
+  }
 
   async function draw() {
     const { colorScheme, fontFamily, backgroundColor } = getComputedStyle(root);
@@ -50,7 +54,7 @@
     new MutationObserver(() => (drawing = drawing.then(draw))).observe(root, { attributeFilter: ['class'] });
     await drawing;
     // The diagrams have moved the heading that the URL names.
-    document.querySelector(':target')?.scrollIntoView();
+    if (!hasReaderMoved) document.querySelector(':target')?.scrollIntoView();
   }
 
   const script = document.createElement('script');

@@ -13,7 +13,24 @@ function installRanking() {
   ];
   /** Multiplies a section's score for each word of the query that it contains. */
   const WORD_BOOST = 4;
+  /** Multiplies the score of a section whose heading has the query, if the index omits a word such as "why". */
+  const HEADING_BOOST = 16;
+  /** Matches a query for a command, flag, key or method, whose reader wants that exact text. */
+  const NAME = /^kindred |[-_./]|[a-z][A-Z]/;
   const original = elasticlunr.Index.prototype.search;
+
+  const Match = { NONE: 0, MENTION: 1, SUBJECT: 2 };
+
+  /** @type {(query: string, doc: SearchResult['doc']) => number} */
+  const literalMatch = (query, { title, body }) => {
+    // The configuration reference has `tokens.lifetime` as `#lifetime =` under `[tokens]`.
+    const [, section, key] = /^(.+)\.(\w+)$/.exec(query) ?? [];
+    if (key && body.includes(`[${section}]`) && body.includes(`#${key} =`)) return Match.SUBJECT;
+    /** @param {string} text */
+    const words = (text) => ` ${text.toLowerCase()} `.replace(/[\s./]+/g, ' ');
+    if (words(title).includes(words(query))) return Match.SUBJECT;
+    return `${title} ${body}`.toLowerCase().includes(query.toLowerCase()) ? Match.MENTION : Match.NONE;
+  };
 
   /**
    * The index splits words only at spaces and hyphens, so it misses `signOut` in `kindred.signOut(account)`.
@@ -22,7 +39,7 @@ function installRanking() {
   const addSubstringMatches = (query, found) => {
     const refs = new Set(found.map(({ ref }) => ref));
     const missed = Object.entries(search.index.documentStore.docs).filter(
-      ([ref, doc]) => !refs.has(ref) && doc.body.toLowerCase().includes(query.toLowerCase()),
+      ([ref, doc]) => !refs.has(ref) && literalMatch(query, doc) !== Match.NONE,
     );
     return [...found, ...missed.map(([ref, doc]) => ({ ref, doc, score: found.at(-1)?.score ?? 1 }))];
   };
@@ -32,14 +49,20 @@ function installRanking() {
     /** @param {string} words */
     const find = (words) => original.call(this, words, options);
     const sectionsByWord = elasticlunr.tokenizer(query).map((word) => new Set(find(word).map(({ ref }) => ref)));
-    const results = addSubstringMatches(query, find(query));
+    const hasOmittedWord = sectionsByWord.some(({ size }) => size === 0);
+    const results = addSubstringMatches(query, find(query)).map((result) => ({
+      ...result,
+      match: literalMatch(query, result.doc),
+    }));
     for (const result of results) {
       const url = search.doc_urls[Number(result.ref)] ?? '';
       const weight = WEIGHTS.find(([pages]) => pages.test(url))?.[1] ?? 1;
       const words = sectionsByWord.filter((sections) => sections.has(result.ref)).length;
-      result.score *= weight * WORD_BOOST ** words;
+      result.score *=
+        weight * WORD_BOOST ** words * (hasOmittedWord && result.match === Match.SUBJECT ? HEADING_BOOST : 1);
     }
-    return results.sort((a, b) => b.score - a.score);
+    const isName = NAME.test(query);
+    return results.sort((a, b) => (isName ? b.match - a.match : 0) || b.score - a.score);
   };
 }
 
