@@ -12,13 +12,13 @@ import { eventually } from './support/eventually';
 import * as ui from './support/pages';
 
 const page = await readFile(new URL('../../docs/tutorial.md', import.meta.url), 'utf8');
-const commands = [...page.matchAll(/```sh\n(.*?)\n```/gs)].flatMap((block) => block[1]!.split('\n'));
-const labels = [...page.matchAll(/\*\*(.*?)\*\*/g)].map((bold) => bold[1]!);
-const nextLabel = () => labels.shift()!;
+const commands = [...page.matchAll(/```sh\n(.*?)\n```/gs)].flatMap(([, block = '']) => block.split('\n'));
+const labels = [...page.matchAll(/\*\*(.*?)\*\*/g)].map(([, label = '']) => label);
+const nextLabel = () => labels.shift() ?? expect.fail('the page names no further control');
 
 /** Starts the page's next command, after the lines of `exports`, and with `value` in place of a word in capitals. */
 function startNext(cwd: string, exports = '', value = '') {
-  const command = commands.shift()!.replace(/\b[A-Z]+$/, value);
+  const command = commands.shift()?.replace(/\b[A-Z]+$/, value) ?? expect.fail('the page has no further command');
   const env = { PATH: `${dirname(cluster.binary)}:${process.env.PATH}` };
   const child = spawn('bash', ['-c', `${exports}\n${command.replace(/^kindred/, 'exec $&')} 2>&1`], { cwd, env });
   let output = '';
@@ -33,7 +33,7 @@ function startNext(cwd: string, exports = '', value = '') {
     prints: (pattern: RegExp) =>
       eventually(async () => {
         expect(output).toMatch(pattern);
-        return pattern.exec(output)![1]!;
+        return pattern.exec(output)?.[1] ?? '';
       }),
     succeeds: async () => expect((await closed)[0], output).toBe(0),
   };
