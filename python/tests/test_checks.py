@@ -143,7 +143,7 @@ def test_a_process_serves_the_regions_whose_revocations_it_has():
     assert (checker.state.is_ready, checker.state.age_ms) == (True, 7)
     with pytest.raises(Refusal) as refused:
         checker.state.check(other["authorization"].split()[1], None)
-    assert "region us are missing" in refused.value.advice
+    assert "region us.east are missing" in refused.value.advice
 
 
 def test_a_nonce_from_the_future_is_explained_by_the_offset():

@@ -158,7 +158,7 @@ describe('following', () => {
     expect([await status('POST'), await status('second region')]).toEqual([200, 503]);
     const { url, token } = vector('second region');
     const request = new Request(url, { headers: { authorization: `Bearer ${token}` } });
-    expect(await (await kindred.fetch(() => new Response())(request)).text()).toContain('region us are missing');
+    expect(await (await kindred.fetch(() => new Response())(request)).text()).toContain('region us.east are missing');
   });
 
   test('is UNDETERMINED until a checkpoint has a sync', async () => {
