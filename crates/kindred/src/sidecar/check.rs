@@ -21,8 +21,8 @@ mod pb {
     tonic::include_proto!("kindred.sidecar.v1");
 }
 
-/// Maximum request size: room for the 500 tokens of a `Recheck`.
-const REQUEST_BYTES_MAX: usize = 512 * TOKEN_BYTES_MAX;
+/// Maximum request size: room for the 100 tokens of a `Recheck`.
+const REQUEST_BYTES_MAX: usize = 104 * TOKEN_BYTES_MAX;
 
 pub(super) struct ChecksService(Checker);
 
