@@ -9,6 +9,7 @@ pub const APP_METADATA: &str = "kindred-app";
 /// Both parts with every byte encoded, and the slash.
 const VALUE_BYTES_MAX: usize = 6 * LABEL_BYTES_MAX + 1;
 
+/// The platform and app version that a device reports with a call.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct App {
     #[prost(string, tag = "1")]

@@ -42,6 +42,7 @@ pub trait DecodedSize {
 /// The memory layout of one field.
 #[derive(Debug)]
 pub struct Part {
+    /// The protobuf field number.
     pub field: u32,
     /// Bytes allocated for each occurrence; 0 if the field is stored inline in its message.
     pub bytes: usize,
@@ -49,6 +50,7 @@ pub struct Part {
     pub parts: &'static [Part],
 }
 
+/// A tonic codec that encodes messages of type `T` and decodes messages of type `U`.
 #[derive(Debug)]
 pub struct Codec<T, U>(PhantomData<(T, U)>);
 

@@ -2,9 +2,13 @@
 
 use metrics::{Unit, describe_counter, describe_gauge};
 
+/// Counter of attempts to reload the TLS files.
 pub const TLS_RELOADS: &str = "kindred_wire_tls_reloads_total";
+/// Gauge of a certificate's expiry, in seconds since the Unix epoch.
 pub const TLS_EXPIRY: &str = "kindred_wire_tls_certificate_expiry_timestamp_seconds";
+/// Gauge that is 1 while a certificate is close to its expiry.
 pub const TLS_EXPIRING: &str = "kindred_wire_tls_certificate_expiring";
+/// Counter of failures to accept a connection.
 pub const ACCEPT_ERRORS: &str = "kindred_wire_accept_errors_total";
 
 /// Every metric of this crate: name, type, labels, help.

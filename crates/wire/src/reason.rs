@@ -31,7 +31,7 @@ macro_rules! reasons {
     ($($name:ident: $code:ident, $retry:ident, $advice:literal;)*) => {
         /// Why a call was refused or failed.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        pub enum Reason { $($name),* }
+        pub enum Reason { $(#[doc = concat!("Advice: ", $advice, ".")] $name),* }
 
         impl Reason {
             /// Every reason.

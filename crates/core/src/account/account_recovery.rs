@@ -21,9 +21,13 @@ use crate::id::{AccountId, AccountRecoveryId, Digest, PublicKey, SessionId};
 use crate::model::{Account, Device, Role, Session};
 use crate::mutant;
 
+/// The method name in a proof for `StartRecovery`.
 pub const METHOD_START: &str = "kindred.account.v1.AccountRecovery/StartRecovery";
+/// The method name in a proof for `CompleteRecovery`.
 pub const METHOD_COMPLETE: &str = "kindred.account.v1.AccountRecovery/CompleteRecovery";
+/// The method name in a proof for `CancelRecovery`.
 pub const METHOD_CANCEL: &str = "kindred.account.v1.AccountRecovery/CancelRecovery";
+/// The method name in a proof for `ApproveRecovery`.
 pub const METHOD_APPROVE: &str = "kindred.account.v1.Lifecycle/ApproveRecovery";
 
 /// A request to replace the primary without its key.
@@ -116,6 +120,7 @@ impl Account {
     }
 }
 
+/// A command that starts, advances or ends an account's recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AccountRecoveryStep {
     /// By the new key. The node that takes the request sets `wait_ms` from its configuration; no caller chooses it.

@@ -19,6 +19,7 @@ use crate::state_machine::state::{ReadError, Shard, View};
 /// Batches fetched by one read of the store.
 const BATCHES_PER_READ: usize = 16;
 
+/// One change to an account, as backends and webhooks receive it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AccountEvent {
     pub account: AccountId,
@@ -31,6 +32,7 @@ pub struct AccountEvent {
     pub kind: EventKind,
 }
 
+/// What happened to the account, with the details that each kind of event carries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EventKind {
     AccountRegistered(SessionSummary),
@@ -124,6 +126,7 @@ pub enum EventsFrom {
     Since(u64),
 }
 
+/// The result of one read of a shard's event log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EventPage {
     /// The shard's latest batch, even if it has expired.
@@ -174,6 +177,7 @@ fn last_before(view: &dyn View, wall_ms: u64, last: u64) -> Result<u64, ReadErro
 /// How far each webhook endpoint has received the events, by name. It is one record in the metadata shard.
 pub type Webhooks = BTreeMap<String, WebhookProgress>;
 
+/// How far delivery to one webhook endpoint has come. The metadata shard stores it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WebhookProgress {
     /// Rises by one with each write, so that a former sender cannot undo a replay.

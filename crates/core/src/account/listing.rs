@@ -16,6 +16,7 @@ pub struct Selection {
     pub limit: u32,
 }
 
+/// One row of an account listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AccountSummary {
     pub id: AccountId,
@@ -27,6 +28,7 @@ pub struct AccountSummary {
     pub is_moving: bool,
 }
 
+/// One page of a shard's accounts, in id order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AccountPage {
     pub accounts: Vec<AccountSummary>,

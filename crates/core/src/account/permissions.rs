@@ -33,6 +33,7 @@ impl ActorKind {
         [Self::Itself, Self::Quarantined, Self::Companion, Self::Primary, Self::Operator, Self::Key, Self::Cluster];
 }
 
+/// An operation on an account or session that the permission table allows or refuses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Action {
     Unlink,

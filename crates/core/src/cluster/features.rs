@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 use crate::cluster::settings::{ENABLED_FEATURES, Settings};
 
+/// A behaviour that stays off in a cluster that began at version 1, until the `[upgrade]` section enables it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Feature {
     /// New device keys may be P-256.
@@ -23,6 +24,7 @@ pub enum Feature {
     AutomaticPlacement,
 }
 
+/// The features that are enabled, or that a node asks for.
 pub type Features = BTreeSet<Feature>;
 
 impl Feature {

@@ -4,10 +4,15 @@ use std::collections::BTreeMap;
 
 use crate::cluster::shard_map::ShardMap;
 
+/// The key of the cluster id, which device proofs cover.
 pub const CLUSTER_ID: &str = "cluster.id";
+/// The key of the list of region names.
 pub const REGIONS: &str = "cluster.regions";
+/// The key of the number of shards with which each region starts.
 pub const SHARDS_PER_REGION: &str = "cluster.shards_per_region";
+/// The key of the tokens' `iss` claim.
 pub const ISSUER: &str = "tokens.issuer";
+/// The key that configures Token Status Lists.
 pub const STATUS_LISTS: &str = "tokens.status_lists";
 /// The [features](crate::cluster::features) that a node's configuration enables. The registry does not record it.
 pub const ENABLED_FEATURES: &str = "[upgrade]";

@@ -35,6 +35,7 @@ pub struct ShardMap {
     pub removed_logs: Vec<(ShardId, EventPosition)>,
 }
 
+/// One region's part of the shard map.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RegionShards {
     pub name: String,

@@ -8,6 +8,7 @@
 //!
 //! **Invariant:** the cluster version never falls, and rises only if every member supports the new one (I25).
 
+/// The version of the formats that nodes may write. Finalizing an upgrade raises it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClusterVersion(pub u32);
 

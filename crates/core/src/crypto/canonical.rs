@@ -86,6 +86,7 @@ pub struct DeviceProof {
     pub account: Option<AccountId>,
     /// The signer's session; `None` until the device has one.
     pub session: Option<SessionId>,
+    /// The call's idempotency key, which a retry reuses.
     pub request: RequestId,
     /// The `auth_epoch` that the device last saw; 0 before it has an account.
     pub auth_epoch: u64,

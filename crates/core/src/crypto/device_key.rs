@@ -15,12 +15,15 @@ use crate::id::{Signature, hex};
 /// The signature algorithm of a device key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum KeyType {
+    /// Ed25519 (RFC 8032), with a public key of 32 bytes.
     #[default]
     Ed25519,
+    /// ECDSA on P-256 with SHA-256, with a compressed public key of 33 bytes.
     P256,
 }
 
 impl KeyType {
+    /// Every supported key type.
     pub const ALL: [Self; 2] = [Self::Ed25519, Self::P256];
 
     /// The name in flags, key files and JSON output.
@@ -125,6 +128,7 @@ impl PublicKey {
         }
     }
 
+    /// The algorithm that verifies this key's signatures.
     pub fn key_type(&self) -> KeyType {
         if self.1.is_some() { KeyType::P256 } else { KeyType::Ed25519 }
     }

@@ -17,6 +17,7 @@ use crate::limits::{
 };
 use crate::mutant;
 
+/// What a region's key is used for. Each purpose has its own keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Purpose {
     /// Signs the tokens of the region's accounts (Ed25519).
@@ -52,6 +53,7 @@ pub enum KeyStep {
     Retire(RegionKeyId),
 }
 
+/// One secret key of a region, in encrypted form, with its stage of rotation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RegionKey {
     pub id: RegionKeyId,
@@ -76,6 +78,7 @@ pub enum KeyStage {
     },
 }
 
+/// The secret keys of all regions, as the metadata shard stores them.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct RegionKeys {
     /// The key set's version, incremented by every change.

@@ -18,24 +18,40 @@ use crate::state_machine::command::Command;
 /// Domain tag of argument hashes.
 pub const TAG_ARGUMENTS: &str = "kindred/arguments/v1";
 
+/// The method name in a proof for `Register`.
 pub const METHOD_REGISTER: &str = "kindred.account.v1.Account/Register";
+/// The method name in a proof for `SetLimit`.
 pub const METHOD_SET_LIMIT: &str = "kindred.account.v1.Account/SetLimit";
+/// The method name in a proof for `OpenTicket`.
 pub const METHOD_OPEN: &str = "kindred.pairing.v1.Pairing/OpenTicket";
 /// The method name in a proof for watching a ticket.
 pub const METHOD_WATCH: &str = "kindred.pairing.v1.Pairing/WatchTicket";
+/// The method name in a proof for `ScanTicket`.
 pub const METHOD_SCAN: &str = "kindred.pairing.v1.Pairing/ScanTicket";
+/// The method name in a proof for `ApproveTicket`.
 pub const METHOD_APPROVE: &str = "kindred.pairing.v1.Pairing/ApproveTicket";
+/// The method name in a proof for `DenyTicket`.
 pub const METHOD_DENY: &str = "kindred.pairing.v1.Pairing/DenyTicket";
+/// The method name in a proof for `CancelTicket`.
 pub const METHOD_CANCEL: &str = "kindred.pairing.v1.Pairing/CancelTicket";
+/// The method name in a proof for `Unlink`.
 pub const METHOD_UNLINK: &str = "kindred.session.v1.Session/Unlink";
+/// The method name in a proof for `Reconcile`.
 pub const METHOD_RECONCILE: &str = "kindred.session.v1.Session/Reconcile";
+/// The method name in a proof for `RenewToken`.
 pub const METHOD_RENEW: &str = "kindred.session.v1.Session/RenewToken";
+/// The method name in a proof for `UnlinkOthers`.
 pub const METHOD_UNLINK_OTHERS: &str = "kindred.session.v1.Session/UnlinkOthers";
 
+/// The method name in a proof for `ReplacePrimary`.
 pub const METHOD_REPLACE_PRIMARY: &str = "kindred.account.v1.Account/ReplacePrimary";
+/// The method name in a proof for `Delete`.
 pub const METHOD_DELETE: &str = "kindred.account.v1.Account/Delete";
+/// The method name in a proof for `SignOutPrimary`.
 pub const METHOD_SIGN_OUT_PRIMARY: &str = "kindred.account.v1.Lifecycle/SignOutPrimary";
+/// The method name in a proof for `Pin`.
 pub const METHOD_PIN: &str = "kindred.session.v1.Session/Pin";
+/// The method name in a proof for `RotateDeviceKey`.
 pub const METHOD_ROTATE: &str = "kindred.session.v1.Session/RotateDeviceKey";
 
 /// The method and argument hash that a proof for `command` must cover; `None` for cluster and operator commands. Scan

@@ -12,6 +12,7 @@ use ring::signature::{ECDSA_P256_SHA256_FIXED, UnparsedPublicKey};
 use crate::crypto::canonical::sha256;
 use crate::id::{KeyType, PublicKey, Signature};
 
+/// A message, its signature and the key to verify it with. The signature may be invalid.
 #[derive(Clone, Debug)]
 pub struct SignedMessage {
     pub key: PublicKey,

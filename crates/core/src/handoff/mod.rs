@@ -48,6 +48,7 @@ pub struct Handoff {
     pub due_ms: u64,
 }
 
+/// Whether a handoff attempt is still running, or how it ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum State {
     Transferring,
@@ -65,6 +66,7 @@ pub enum State {
 /// The explanation of a handoff that failed because a side's session ended.
 pub const SESSION_ENDED: &str = "the session ended";
 
+/// A party to a handoff: the source sends the history, and the companion receives it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
     Source,
@@ -83,7 +85,9 @@ pub struct Liveness {
 /// What the source will send.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Manifest {
+    /// The number of chunks that the companion must acknowledge.
     pub chunks: u32,
+    /// The size of all chunks together, as the source declares it.
     pub total_bytes: u64,
     /// Opaque to Kindred. They tell the companion where to fetch the chunks.
     pub references: Vec<Vec<u8>>,
@@ -92,12 +96,16 @@ pub struct Manifest {
 /// Time limits of an attempt. In a request, 0 selects the default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Timeouts {
+    /// Time until a side that has sent no heartbeat counts as stalled. Default: [`HANDOFF_FIRST_HEARTBEAT_MS`].
     pub first_heartbeat_ms: u64,
+    /// Time without a further heartbeat until a side counts as stalled. Default: [`HANDOFF_STALL_MS`].
     pub stall_ms: u64,
+    /// Time until an unfinished attempt expires. Default: [`HANDOFF_TOTAL_MS`].
     pub total_ms: u64,
 }
 
 impl Timeouts {
+    /// Replaces each 0 with that field's default.
     #[must_use]
     pub fn or_defaults(self) -> Self {
         let or = |value: u64, default: u64| if value == 0 { default } else { value };

@@ -17,6 +17,7 @@ pub enum Selector {
     OpenFor(SessionId),
 }
 
+/// The selected handoffs and their account, from one read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HandoffsAnswer {
     pub account: Arc<Account>,

@@ -5,12 +5,19 @@ use crate::crypto::canonical::Canonical;
 use crate::crypto::request_hash::TAG_ARGUMENTS;
 use crate::id::{AccountId, Digest, SessionId};
 
+/// The method name in a proof for `BeginHandoff`.
 pub const METHOD_BEGIN: &str = "kindred.handoff.v1.Handoff/BeginHandoff";
+/// The method name in a proof for `Heartbeat`.
 pub const METHOD_HEARTBEAT: &str = "kindred.handoff.v1.Handoff/Heartbeat";
+/// The method name in a proof for `AckChunks`.
 pub const METHOD_ACK: &str = "kindred.handoff.v1.Handoff/AckChunks";
+/// The method name in a proof for `ResumeHandoffs`.
 pub const METHOD_RESUME: &str = "kindred.handoff.v1.Handoff/ResumeHandoffs";
+/// The method name in a proof for `SkipHandoff`.
 pub const METHOD_SKIP: &str = "kindred.handoff.v1.Handoff/SkipHandoff";
+/// The method name in a proof for `FailHandoff`.
 pub const METHOD_FAIL: &str = "kindred.handoff.v1.Handoff/FailHandoff";
+/// The method name in a proof for `WatchHandoff`.
 pub const METHOD_WATCH: &str = "kindred.handoff.v1.Handoff/WatchHandoff";
 
 /// The method and argument hash that a proof for `step` must cover.

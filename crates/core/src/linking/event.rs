@@ -2,6 +2,7 @@
 
 use crate::id::RequestId;
 
+/// A change to a rollout or, for `Opened` and `Closed`, to an incident.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventKind {
     Started,
@@ -29,6 +30,7 @@ impl EventKind {
     }
 }
 
+/// One entry in the history of a rollout or an incident.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     pub kind: EventKind,

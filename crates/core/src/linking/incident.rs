@@ -3,6 +3,7 @@
 use super::event::Event;
 use crate::id::RegionIndex;
 
+/// An open or closed incident. While it is open, it limits new tickets and shows users a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Incident {
     /// From 1, and never reused.

@@ -12,6 +12,7 @@ pub const PERCENT_MAX: u32 = 95;
 pub const BAKE_MS_MIN: u64 = 1_000;
 /// Longest bake time of a stage.
 pub const BAKE_MS_MAX: u64 = 30 * 24 * 3_600_000;
+/// Highest `min_attempts` that a rollout's plan may set.
 pub const MIN_ATTEMPTS_MAX: u64 = 1_000_000_000;
 /// Rollouts kept in the history.
 pub const ROLLOUTS_KEPT: usize = 8;

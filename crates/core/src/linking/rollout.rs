@@ -95,6 +95,7 @@ impl Plan {
     }
 }
 
+/// Whether a rollout is still in progress, or how it ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RolloutState {
     Running,
@@ -115,6 +116,7 @@ impl RolloutState {
     }
 }
 
+/// The staged introduction of a linking policy, with its progress and history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rollout {
     pub plan: Plan,

@@ -9,6 +9,7 @@ use super::validation::{self, Checked, LinkingError, duration, in_range, require
 use super::{Incident, Linking, Plan, Rollout, RolloutState};
 use crate::id::{RegionIndex, RequestId};
 
+/// What an operator can do to a rollout that has started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RolloutAction {
     Halt,
@@ -26,6 +27,7 @@ impl RolloutAction {
     }
 }
 
+/// A command of the metadata shard that changes a rollout or an incident.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LinkingStep {
     Start {

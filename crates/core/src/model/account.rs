@@ -116,6 +116,7 @@ pub struct AuditEvent {
     pub policy_version: u64,
 }
 
+/// The kind of an entry in an account's audit trail, which has the changes other than links and sign-outs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AuditKind {
     Locked,

@@ -39,6 +39,7 @@ pub struct OutboundMove {
     pub operator: String,
 }
 
+/// The record of an account's arrival from another region.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CompletedMove {
     pub from: RegionIndex,

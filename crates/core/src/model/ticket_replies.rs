@@ -4,6 +4,7 @@
 
 use crate::id::{RequestId, ShardId};
 
+/// The replies with which a ticket answers retried requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TicketReplies {
     /// The first requests that succeeded, oldest first; at most [`crate::limits::TICKET_REPLIES_MAX`].

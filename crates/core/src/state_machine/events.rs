@@ -8,6 +8,7 @@ use crate::id::{AccountId, PublicKey, RegionIndex, RequestId, SessionId, TicketI
 use crate::linking::terms::TicketTerms;
 use crate::model::{Account, Actor, Device, EndReason, Method, Rejection, Session, SetChange, Ticket, TicketState};
 
+/// An observation for pairing health. Backends receive the separate [event log](crate::account::event_log).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     Ticket(Box<TicketEvent>),
@@ -21,12 +22,14 @@ pub enum Event {
     SignedOut(Box<SignOut>),
 }
 
+/// Identifies a newly linked session, which is the receiver of a handoff.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Companion {
     pub account: AccountId,
     pub session: SessionId,
 }
 
+/// Why a session ended, and which kind of device ended it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SignOut {
     pub account: AccountId,
@@ -44,6 +47,7 @@ pub struct Approver {
     pub session: SessionId,
 }
 
+/// A step of a pairing, with the attributes by which pairing health groups it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TicketEvent {
     pub ticket: TicketId,
@@ -83,6 +87,7 @@ pub enum TicketStep {
     },
 }
 
+/// The outcome and duration of a handoff attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HandoffEnd {
     pub companion: Companion,

@@ -10,6 +10,7 @@ use crate::model::{Account, Deletion, RevocationBatch, Stub, TicketOutcome, Tomb
 use crate::state_machine::outcome::OutboxItem;
 use crate::state_machine::state::{Change, Key, ReadError, Record, Timer, View, key_hash, record};
 
+/// A [`View`] that keeps all of a shard's records in an ordered map.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Memory {
     pub records: BTreeMap<Key, Record>,

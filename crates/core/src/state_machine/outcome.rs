@@ -85,6 +85,7 @@ pub enum SweepResult {
     Ended(Box<Tombstone>),
 }
 
+/// The state machine's answer to a command. A rejection is a business decision, not an infrastructure error.
 pub type Reply = Result<Outcome, Rejection>;
 
 /// Work that the leader performs after apply. It stays in a durable outbox until acknowledged.
@@ -110,6 +111,7 @@ pub enum Effect {
     RevokeStatusIndexes { account: AccountId, home: RegionIndex, shard: Option<ShardId>, status_indexes: Vec<u64> },
 }
 
+/// An effect that is stored in the shard until it has been performed, so that it survives a change of leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OutboxItem {
     /// Sequence number within the shard.

@@ -293,6 +293,7 @@ pub enum Query {
     },
 }
 
+/// What a shard knows about a session id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SessionStatus {
     Active(SharedSession),
@@ -435,7 +436,7 @@ pub struct TicketAnswer {
 }
 
 impl Query {
-    /// The slot whose owner answers the query; see [`Command::slot`].
+    /// The slot whose owner answers the query; see [`Command::slot`](super::command::Command::slot).
     pub fn slot(&self) -> Option<Slot> {
         match self {
             Self::Ticket(ticket) => Some(ticket.slot()),

@@ -491,7 +491,7 @@ pub(crate) fn changes(view: &dyn View, account: &Account, from: u64) -> Result<V
 pub struct AccountPayload {
     pub account: AccountId,
     pub from: RegionIndex,
-    /// The source shard, as in [`FormerStatusIndex`]. Set by the sender.
+    /// The source shard, as in [`FormerStatusIndex`](crate::model::FormerStatusIndex). Set by the sender.
     pub shard: Option<ShardId>,
     /// The account's `home_epoch` at the destination.
     pub home_epoch: u64,

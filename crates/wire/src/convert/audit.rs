@@ -6,6 +6,7 @@ use crate::convert::raw;
 use crate::pb::session::v1 as session;
 use crate::pb::session::v1::record_change::Actor as PbActor;
 
+/// Encodes one entry of an account's audit trail.
 pub fn record_change(change: &AuditEvent) -> session::RecordChange {
     let actor = match &change.actor {
         Actor::Session(id) => PbActor::ActorSession(raw(id.as_bytes())),

@@ -10,6 +10,7 @@ use crate::convert::{
 };
 use crate::pb::{admin::v1 as admin, session::v1 as session};
 
+/// Encodes a complete account for an export. `home_region` is the region's name.
 pub fn bundle(bundle: &Bundle, home_region: String) -> admin::AccountBundle {
     let account = &bundle.account;
     let linked = bundle.linked.iter().map(|(ticket, receipt)| admin::LinkedTicket {
@@ -91,6 +92,7 @@ pub fn decode_bundle(bundle: admin::AccountBundle, home: RegionIndex) -> Decoded
     })
 }
 
+/// Decodes a session record. An unspecified role is invalid.
 pub fn decode_session(record: session::SessionRecord) -> Decoded<Session> {
     Ok(Session {
         id: session_id(&record.session, "session.session")?,
@@ -122,6 +124,7 @@ pub fn decode_session(record: session::SessionRecord) -> Decoded<Session> {
     })
 }
 
+/// Decodes the id, sequence number, reason and log index of an ended session. The status index is set to 0.
 pub fn decode_stub(stub: session::Tombstone) -> Decoded<Stub> {
     let reason = decode_end_reason(stub.reason())?;
     let session = stub.session.unwrap_or_default();
@@ -134,6 +137,7 @@ pub fn decode_stub(stub: session::Tombstone) -> Decoded<Stub> {
     })
 }
 
+/// Decodes a full tombstone, which must have a session, a reason and an actor.
 pub fn decode_tombstone(tombstone: session::Tombstone) -> Decoded<Tombstone> {
     use session::tombstone::Actor as PbActor;
     let reason = decode_end_reason(tombstone.reason())?;
@@ -157,6 +161,7 @@ pub fn decode_tombstone(tombstone: session::Tombstone) -> Decoded<Tombstone> {
     })
 }
 
+/// Decodes why a session ended. An unspecified reason is invalid.
 pub fn decode_end_reason(reason: session::EndReason) -> Decoded<EndReason> {
     Ok(match reason {
         session::EndReason::UserUnlinkedFromPrimary => EndReason::UserUnlinkedFromPrimary,
@@ -190,6 +195,7 @@ pub fn import_request_id(export_id: &[u8], account: &[u8]) -> RequestId {
     RequestId(id)
 }
 
+/// Formats session ids as a comma-separated list without spaces.
 pub fn join_session_ids<'a>(sessions: impl IntoIterator<Item = &'a SessionId>) -> String {
     sessions.into_iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }

@@ -85,6 +85,7 @@ pub fn decode_proof(proof: Option<session::DeviceProof>) -> Decoded<(DeviceProof
     Ok((proof, key))
 }
 
+/// Encodes a device proof with the signer's public key. An absent account or session becomes empty bytes.
 pub fn proof(proof: &DeviceProof, key: &PublicKey) -> session::DeviceProof {
     session::DeviceProof {
         account: proof.account.as_ref().map(|a| raw(a.as_bytes())).unwrap_or_default(),
@@ -110,6 +111,7 @@ pub fn decode_device(device: Option<session::Device>) -> Decoded<Device> {
     })
 }
 
+/// Encodes a device's platform, app version and display name.
 pub fn device(device: &Device) -> session::Device {
     session::Device {
         platform: device.platform.clone(),
@@ -118,12 +120,14 @@ pub fn device(device: &Device) -> session::Device {
     }
 }
 
+/// Decodes the device and location that opened a ticket. An absent message is treated as an empty one.
 pub fn decode_requester(requester: Option<pairing::Requester>) -> Decoded<Requester> {
     let requester = requester.unwrap_or_default();
     check_len(requester.location.len(), limits::LABEL_BYTES_MAX, "requester.location")?;
     Ok(Requester { device: decode_device(requester.device)?, location: requester.location })
 }
 
+/// Encodes the device and location that opened a ticket.
 pub fn requester(requester: &Requester) -> pairing::Requester {
     pairing::Requester { device: Some(device(&requester.device)), location: requester.location.clone() }
 }
@@ -150,6 +154,7 @@ pub fn decode_approval_by(approver: KeyType, approval: Option<pairing::Approval>
     })
 }
 
+/// Encodes an approval. `replaces` is empty unless the link replaces a session.
 pub fn approval(approval: &Approval) -> pairing::Approval {
     let replaces = match &approval.kind {
         ApprovalKind::Link => Bytes::new(),
@@ -189,6 +194,7 @@ pub fn decode_method(method: i32, account: &[u8]) -> Decoded<Method> {
     }
 }
 
+/// Decodes the receipt of a link, which must be present. It does not verify the digest.
 pub fn decode_receipt(receipt: Option<pairing::Receipt>) -> Decoded<Receipt> {
     let receipt = receipt.ok_or(Invalid("receipt"))?;
     let ids = |ids: &[Bytes], field| ids.iter().map(|id| session_id(id, field)).collect::<Decoded<Vec<_>>>();
@@ -204,6 +210,7 @@ pub fn decode_receipt(receipt: Option<pairing::Receipt>) -> Decoded<Receipt> {
     })
 }
 
+/// Encodes the receipt of a link, with the session ids before and after it.
 pub fn receipt(receipt: &Receipt) -> pairing::Receipt {
     let ids = |ids: &[SessionId]| ids.iter().map(|id| raw(id.as_bytes())).collect();
     pairing::Receipt {
@@ -219,6 +226,7 @@ pub fn receipt(receipt: &Receipt) -> pairing::Receipt {
     }
 }
 
+/// Encodes a session record. An absent approver or ticket becomes empty bytes.
 pub fn session(record: &Session) -> session::SessionRecord {
     session::SessionRecord {
         session: raw(record.id.as_bytes()),
@@ -243,11 +251,13 @@ pub fn session(record: &Session) -> session::SessionRecord {
     }
 }
 
+/// Encodes which gateway holds a session's connection, and since when.
 pub fn connection(connection: &Connection) -> session::Connection {
     let Connection { number, gateway, since_wall_ms, .. } = connection.clone();
     session::Connection { number, gateway, since_wall_ms }
 }
 
+/// Encodes why a session ended.
 pub fn end_reason(reason: EndReason) -> session::EndReason {
     match reason {
         EndReason::UserUnlinkedFromPrimary => session::EndReason::UserUnlinkedFromPrimary,
@@ -283,6 +293,7 @@ pub fn end_reason_advice(reason: session::EndReason) -> &'static str {
     }
 }
 
+/// Encodes the record of an ended session, including who ended it.
 pub fn tombstone(tombstone: &Tombstone) -> session::Tombstone {
     let actor = match &tombstone.actor {
         Actor::Session(id) => session::tombstone::Actor::ActorSession(raw(id.as_bytes())),
@@ -318,6 +329,7 @@ pub fn stub(stub: &Stub) -> session::Tombstone {
     }
 }
 
+/// Encodes one change to a session set, with the added sessions and the tombstones of the ended ones.
 pub fn change(change: &SetChange) -> session::SetChange {
     session::SetChange {
         version: change.version,

@@ -11,6 +11,7 @@ use crate::convert::{self, Decoded, Invalid, digest, raw, session_id};
 use crate::pb::session::v1 as pb;
 use crate::pb::session::v1::reconcile_request::View;
 
+/// Decodes a client's view of its session set. A list with duplicates or too many sessions is invalid.
 pub fn decode_client_view(set_version: u64, view: Option<View>) -> Decoded<ClientView> {
     let set = match view.ok_or(Invalid("view"))? {
         View::SetDigest(bytes) => Set::Digest(digest(&bytes, "set_digest")?),
@@ -28,6 +29,7 @@ pub fn decode_client_view(set_version: u64, view: Option<View>) -> Decoded<Clien
     Ok(ClientView { set_version, set })
 }
 
+/// Encodes a client's digest or session list. The request carries the set version separately.
 pub fn client_view(view: &ClientView) -> View {
     match &view.set {
         Set::Digest(digest) => View::SetDigest(raw(digest.as_bytes())),
@@ -38,6 +40,7 @@ pub fn client_view(view: &ClientView) -> View {
     }
 }
 
+/// Encodes the result of a comparison. A client that is behind gets a snapshot if there are no changes to send.
 pub fn reconcile_reply(comparison: &Comparison) -> pb::ReconcileReply {
     use pb::reconcile_reply::Result as Pb;
     let account = &comparison.account;
@@ -80,6 +83,7 @@ fn unexpected(unexpected: &UnexpectedSession) -> pb::UnexpectedSession {
     pb::UnexpectedSession { session: raw(unexpected.session.as_bytes()), seq: unexpected.seq, standing: Some(standing) }
 }
 
+/// Encodes an account's live sessions, with the set's version and digest.
 pub fn snapshot(account: &Account) -> pb::Snapshot {
     pb::Snapshot {
         sessions: account.live_sessions().map(convert::session).collect(),

@@ -23,6 +23,7 @@ pub trait HealthObserver: Send + Sync + 'static {
 /// Holds the observer once the frontend has started.
 pub type ObserverSlot = Arc<OnceLock<Arc<dyn HealthObserver>>>;
 
+/// Asks a peer for its pairing health, or gives it attempts to count.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct HealthRequest {
     /// Asks for the receiver's own counts over this window; 0 for none.
@@ -57,6 +58,7 @@ pub struct HealthRequest {
     pub account: Vec<u8>,
 }
 
+/// A peer's answer to a [`HealthRequest`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct HealthReply {
     #[prost(message, optional, tag = "1")]
@@ -132,6 +134,7 @@ pub struct Arm {
     pub is_candidate: bool,
 }
 
+/// The outcomes of the link attempts in one arm of a rollout.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ArmTotals {
     #[prost(uint64, tag = "1")]

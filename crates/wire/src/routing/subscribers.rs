@@ -44,10 +44,12 @@ pub struct AckQuery {
 /// Each subscribed gateway and whether it has acknowledged the position. A gateway appears once per stream.
 pub type AckReport = Vec<(GatewayId, bool)>;
 
+/// The number of gateways in `report` that have applied the revocation.
 pub fn count_acked(report: &AckReport) -> u32 {
     u32::try_from(report.iter().filter(|(_, has_applied)| *has_applied).count()).unwrap_or(u32::MAX)
 }
 
+/// The open streams of this node's revocation feed, with each gateway's acknowledgements.
 pub struct Subscribers {
     started_at: Instant,
     streams: Mutex<Streams>,

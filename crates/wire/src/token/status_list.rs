@@ -22,6 +22,7 @@ use crate::token::compact;
 pub const LIST_SESSIONS: u64 = 1 << 20;
 /// How long a gateway may cache a list, in seconds.
 pub const TTL_S: u32 = 30;
+/// The `Content-Type` of a status list token.
 pub const MEDIA_TYPE: &str = "application/statuslist+jwt";
 
 const TYPE: &str = "statuslist+jwt";

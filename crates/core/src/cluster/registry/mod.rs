@@ -45,6 +45,7 @@ pub struct Node {
     pub site: Site,
 }
 
+/// Whether a node may lead, vote and hold replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeState {
     /// May lead and vote.
@@ -81,6 +82,7 @@ impl std::fmt::Display for BanReason {
     }
 }
 
+/// The registry's entry for one node name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeRecord {
     /// What the node last announced about itself.
@@ -185,6 +187,7 @@ pub enum RegistryStep {
     },
 }
 
+/// The cluster's nodes and cluster-wide settings, stored as one record in the metadata shard.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Registry {
     /// The registry's version, incremented by every change.

@@ -30,14 +30,20 @@ pub enum Command {
         #[arg(long, value_name = "FILE")]
         out: PathBuf,
     },
-    /// Save a backup of the running cluster. The command also reads it back.
+    /// Save a backup of the running cluster, and read it back to verify it.
     ///
-    /// In JSON, `cluster` is the id for --accept-loss and `wall_ms` the time of the backup. `deleted` has the backups
-    /// that --keep deleted, `ignored` the files that it could not authenticate, and `skipped` those that the bucket has
-    /// locked, archived or expired. `read_back` is false if the credentials may not read. A signal removes the
-    /// unfinished backup, and the exit code is 1. With --per-shard, `sources` has the shards that each node supplied,
-    /// `relayed_shards` counts those whose node is not in --address, and `unfinished` has the interrupted backups that
-    /// --keep removed.
+    /// If a signal interrupts the command, it removes the unfinished backup and exits with 1.
+    ///
+    /// In the JSON output, `cluster` is the id that a restore needs for --accept-loss, and `wall_ms` is the time of the
+    /// backup. `read_back` is false if the credentials may not read the backup. In that case, run `kindred ctl backup
+    /// verify` with credentials that may.
+    ///
+    /// With --keep, `deleted` lists the old backups that were deleted, and `unfinished` lists the interrupted ones that
+    /// were removed. Two more fields list what was left in place. Files in `ignored` are damaged or were saved with
+    /// another key. Files in `skipped` are locked, archived or expired in the bucket.
+    ///
+    /// With --per-shard, `sources` lists the shards that each node supplied. `relayed_shards` counts the shards that
+    /// passed through another node, because their own node is not in --address.
     Save(save::Args),
     /// List the backups in a location, oldest first. Needs no cluster and no key, and checks nothing.
     ///
