@@ -108,6 +108,18 @@ test('with only a URL, it links by an HTTPS QR code that is readable in any colo
   expect(seen.tickets).toBe(1);
 });
 
+test('a page that stays open after its link shows an unlink, and links again', async ({ newProfile }) => {
+  const { phone, account } = await newPhone();
+  const { page, seen } = await openPage(newProfile, '<kindred-link url="/"></kindred-link>');
+  const { id } = await (await phone.scan(await readQr(page))).approve();
+  await ui.heading(page, 'This browser is linked');
+  await phone.unlink(id);
+  await ui.shows(page, 'This device was unlinked from your primary device.');
+  await ui.button(page, 'Show a new code').click();
+  await (await phone.scan(await readQr(page))).approve();
+  await eventually(async () => expect(seen.events).toEqual(Array(2).fill(`kindred-linked ${account}`)));
+});
+
 test('a stored session counts as linked until the cluster says that it has ended', async ({ newProfile }) => {
   const { phone, account } = await newPhone();
   const { page, seen } = await openPage(newProfile, '<kindred-link url="/"></kindred-link>');

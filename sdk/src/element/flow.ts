@@ -25,7 +25,7 @@ export interface Settings {
 }
 
 export interface Host {
-  /** Aborting the signal releases the client. */
+  /** A linked browser may get a fuller client than before. Aborting the signal releases the client. */
   open(signal: AbortSignal): Promise<Client>;
   settings(): Settings;
   onChange(): void;
@@ -184,7 +184,11 @@ export class Flow {
     const failure = (this.failure = session || this.isAsking ? undefined : (this.#error ?? stored));
     this.#diagnose(failure, state?.status === 'pairing' && state.connection === 'reconnecting');
     this.#host.onChange();
-    if (session && session.id !== lastSession?.id) this.#host.onLinked(session);
+    if (session && session.id !== lastSession?.id) {
+      this.#host.onLinked(session);
+      // Only the full client learns of a sign-out. The link stands even if that client cannot be loaded.
+      if (!this.#client?.listDevices) this.#open().catch(() => {});
+    }
     // Another tab cancels a ticket in order to open the next.
     if (failure && failure.reason !== lastFailure?.reason && failure.reason !== 'TICKET_CANCELLED') {
       this.#host.onFailed(failure);
