@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use http::Version;
+use axum::extract::Request;
+use axum::response::Response;
+use http::{StatusCode, Version};
 use kindred_gateway::{Activity, Timeouts, TrackedStream, keep_until_sent};
 use kindred_http::{Connection, Ending, Handler};
 use kindred_wire::accept::accept_until;
@@ -73,10 +75,7 @@ async fn serve(api: Arc<BackendApi>, tcp: TcpStream, closing: CancellationToken)
         let request = request.map(Body::new);
         let closing = streams_closing.clone();
         async move {
-            let response = match grpc::is_grpc(request.headers()) {
-                true => grpc::respond(api, request, closing).await,
-                false => rest::respond(&api, request, closing).await,
-            };
+            let response = respond(api, request, closing).await;
             Ok(keep_until_sent(response, in_progress))
         }
     });
@@ -88,9 +87,20 @@ async fn serve(api: Arc<BackendApi>, tcp: TcpStream, closing: CancellationToken)
         }
         ending.unwrap_or(Ending::Expired)
     });
-    let http1 = kindred_http::http1(HEADER_BYTES_MAX as usize);
-    let http2 = kindred_http::http2(HEADER_BYTES_MAX, STREAMS_PER_CONNECTION_MAX);
+    let http1 = kindred_http::http1(2 * HEADER_BYTES_MAX as usize);
+    let http2 = kindred_http::http2(2 * HEADER_BYTES_MAX, STREAMS_PER_CONNECTION_MAX);
     let _ = Connection::either(http1, http2, io, handler).serve(ending, GRACE).await;
+}
+
+async fn respond(api: Arc<BackendApi>, request: Request, closing: CancellationToken) -> Response {
+    let too_large = kindred_http::explain_large_headers(request.headers(), HEADER_BYTES_MAX as usize);
+    let too_large = too_large.inspect(|_| metrics::record_rejection("header_size")).map(|why| rest::invalid(&why));
+    match (grpc::is_grpc(request.headers()), too_large) {
+        (true, None) => grpc::respond(api, request, closing).await,
+        (false, None) => rest::respond(&api, request, closing).await,
+        (true, Some(failure)) => tonic::Status::from(failure).into_http(),
+        (false, Some(failure)) => rest::error(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, &failure),
+    }
 }
 
 async fn secure(api: &BackendApi, tcp: TcpStream) -> Option<Stream> {

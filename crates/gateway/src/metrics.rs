@@ -18,7 +18,8 @@ pub const ALL: &[(&str, &str, &str, &str)] = &[
     (
         REJECTIONS,
         "counter",
-        "cause: connections, requests, pacing, rate, origin, method, content_type, body_size, body_incomplete",
+        "cause: connections, requests, pacing, rate, origin, method, content_type, header_size, body_size, \
+         body_incomplete",
         "Connections and requests that were rejected before they became a call",
     ),
     (CONNECTIONS, "gauge", "", "Open client connections"),

@@ -10,8 +10,8 @@ mod preface;
 use std::convert::Infallible;
 
 use axum::response::Response;
-use hyper::Request;
 use hyper::body::Incoming;
+use hyper::{HeaderMap, Request};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use kindred_wire::shards::BoxFuture;
 
@@ -33,6 +33,17 @@ pub fn http2(header_bytes_max: u32, streams_max: u32) -> Http2 {
     let mut settings = Http2::new(TokioExecutor::new());
     settings.timer(TokioTimer::new()).max_header_list_size(header_bytes_max).max_concurrent_streams(streams_max);
     settings
+}
+
+/// Says why `headers` are too large, if they are. hyper's own refusal has no text, so a listener that calls this gives
+/// hyper twice the limit.
+pub fn explain_large_headers(headers: &HeaderMap, bytes_max: usize) -> Option<String> {
+    let bytes: usize = headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
+    if bytes <= bytes_max {
+        return None;
+    }
+    let largest = headers.iter().max_by_key(|(_, value)| value.len())?.0.as_str();
+    Some(format!("the headers have {bytes} bytes, but the limit is {bytes_max}; the largest is `{largest:.64}`"))
 }
 
 /// Boxing also saves memory: hyper keeps the space of this future for as long as the response's stream is open.

@@ -151,7 +151,7 @@ fn json_response(body: &Value) -> Response {
     ([(CONTENT_TYPE, JSON), (CACHE_CONTROL, "no-store")], format!("{body}\n")).into_response()
 }
 
-fn invalid(why: &str) -> Failure {
+pub(crate) fn invalid(why: &str) -> Failure {
     Failure::new(Reason::InvalidRequest).with(WHY, why)
 }
 
@@ -171,7 +171,7 @@ fn status_of(reason: Reason) -> StatusCode {
     }
 }
 
-fn error(status: StatusCode, failure: &Failure) -> Response {
+pub(crate) fn error(status: StatusCode, failure: &Failure) -> Response {
     let reason = failure.reason.name();
     let delay_ms = failure.retry_after_ms;
     let mut body = json!({ "reason": reason, "message": failure.message(), "retryable": delay_ms.is_some() });

@@ -42,6 +42,7 @@ fn operation(method: &str, call: Call) -> Value {
         ("401", "CALLER_NOT_ALLOWED: the API key is missing or unknown."),
         ("408", "INVALID_REQUEST: the body did not arrive in time."),
         ("413", "INVALID_REQUEST: the body is too large."),
+        ("431", "INVALID_REQUEST: the headers have more than 16 KiB."),
         ("503", "The cluster cannot answer now. Only OUTCOME_UNKNOWN may have had an effect."),
     ];
     if !is_stream {

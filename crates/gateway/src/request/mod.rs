@@ -30,6 +30,7 @@ use crate::quota::{Holder, Lane};
 use crate::rpc::{self, methods};
 use crate::{Config, Limits, State, summary};
 
+pub(crate) const HEADER_BYTES_MAX: u32 = 16 * 1024;
 const EXPOSED_HEADERS: [&str; 6] = [
     "date",
     kindred_client::dpop::NONCE_HEADER,
@@ -129,6 +130,9 @@ impl Context {
         let lane = method.map_or(Lane::Other, methods::Method::lane);
         let quota = quotas.calls(lane);
         quota.rate.take(client).map_err(Rejection::Rate)?;
+        if let Some(why) = kindred_http::explain_large_headers(&parts.headers, HEADER_BYTES_MAX as usize) {
+            return Err(Rejection::HeaderSize(why));
+        }
         let permit = quota.in_progress.acquire(Some(Holder::address(client))).map_err(Rejection::Concurrency)?;
         let response = match (self.protocol, method) {
             (Some(_), None) => return Err(unknown_method(parts.uri.path(), config)),

@@ -30,6 +30,8 @@ pub(crate) enum Rejection {
     /// The path is that of an allowed method behind a prefix.
     Prefix(String),
     ContentType(String),
+    /// With the explanation.
+    HeaderSize(String),
     /// With the limit, and the size if the request announces it.
     BodySize(usize, Option<u64>),
     BodyIncomplete,
@@ -84,6 +86,9 @@ impl Rejection {
                     or application/grpc over HTTP/2";
                 let why = &format!("the gateway got {seen}; {why}");
                 ("content_type", StatusCode::UNSUPPORTED_MEDIA_TYPE, failure(Reason::InvalidRequest, why))
+            }
+            Self::HeaderSize(why) => {
+                ("header_size", StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, failure(Reason::InvalidRequest, why))
             }
             Self::BodySize(max, seen) => {
                 let seen = seen.map(|bytes| format!(", not {bytes}")).unwrap_or_default();

@@ -21,9 +21,8 @@ use super::handshakes::Handshakes;
 use crate::State;
 use crate::quota::Permit;
 use crate::request::client::Peer;
-use crate::request::{self, keep_until_sent};
+use crate::request::{self, HEADER_BYTES_MAX, keep_until_sent};
 
-const HEADER_BYTES_MAX: u32 = 16 * 1024;
 const STREAMS_PER_CONNECTION_MAX: u32 = 128;
 /// A ping and its reply cost more than a watch's heartbeat, whose missing TCP acknowledgement also shows that a client
 /// has vanished. Pings remain for a client behind a TCP proxy, and keep a load balancer from dropping the connection.
@@ -155,14 +154,14 @@ fn jitter(env: &Env, max: Duration) -> Duration {
 
 /// `is_http2` says whether the TLS handshake has chosen HTTP/2.
 fn connection(io: Box<TrackedStream>, handler: Handler, is_http2: bool) -> Connection {
-    let mut http2 = kindred_http::http2(HEADER_BYTES_MAX, STREAMS_PER_CONNECTION_MAX);
+    let mut http2 = kindred_http::http2(2 * HEADER_BYTES_MAX, STREAMS_PER_CONNECTION_MAX);
     http2.keep_alive_interval(KEEPALIVE_INTERVAL).keep_alive_timeout(KEEPALIVE_TIMEOUT);
     if is_http2 {
         // HPACK's dynamic table would hold tokens and DPoP proofs, and through them their buffers, for as long as the
         // connection is idle.
         Connection::http2(http2.header_table_size(0), io, handler)
     } else {
-        Connection::either(kindred_http::http1(HEADER_BYTES_MAX as usize), http2, io, handler)
+        Connection::either(kindred_http::http1(2 * HEADER_BYTES_MAX as usize), http2, io, handler)
     }
 }
 

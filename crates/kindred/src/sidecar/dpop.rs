@@ -27,7 +27,7 @@ pub(super) struct DpopArgs {
     ///
     /// Needed if a load balancer spreads one device's requests over several sidecars. Each of them then accepts a
     /// captured proof once, unless your API remembers X-Kindred-Proof. By default, only the process that issued a
-    /// nonce accepts it. The nodes must run release 0.4.0 or later.
+    /// nonce accepts it.
     #[arg(long, conflicts_with = "no_dpop_nonce")]
     pub(super) share_dpop_nonces: bool,
     /// File with a secret of at least 32 characters. Sidecars that share it accept each other's DPoP nonces.

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use kindred_cli::process::signals;
 use kindred_core::env::Env;
 use kindred_node::listeners::{plaintext, trace};
 use kindred_node::readiness::ALLOW_DEGRADED;
@@ -30,6 +29,7 @@ pub(super) async fn serve(
     checker: Checker,
     connections_max: usize,
     env: Env,
+    stop: impl Future<Output = ()>,
 ) {
     let (reporter, health) = health_reporter();
     // A new reporter says SERVING.
@@ -41,7 +41,7 @@ pub(super) async fn serve(
     let routes = trace::grpc(routes, |method| TRACED_METHODS.into_iter().find(|traced| *traced == method));
     tokio::select! {
         () = report_health(&readiness, &reporter) => {}
-        () = plaintext::serve_grpc(listener, routes, connections_max, &env, signals::interrupted()) => {}
+        () = plaintext::serve_grpc(listener, routes, connections_max, &env, stop) => {}
     }
 }
 

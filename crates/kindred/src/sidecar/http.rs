@@ -5,7 +5,6 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue};
-use kindred_cli::process::signals;
 use kindred_client::dpop::Request;
 use kindred_core::env::Env;
 use kindred_node::listeners::{plaintext, trace};
@@ -16,9 +15,15 @@ use super::response::authorize;
 
 /// Treats every request as a token check. Proxies forward their client's method and path, so this listener must serve
 /// nothing else.
-pub(super) async fn serve_checks(listener: Box<dyn Listener>, checker: Checker, connections_max: usize, env: Env) {
+pub(super) async fn serve_checks(
+    listener: Box<dyn Listener>,
+    checker: Checker,
+    connections_max: usize,
+    env: Env,
+    stop: impl Future<Output = ()>,
+) {
     let router = trace::http(Router::new().fallback(check).with_state(checker), "check token");
-    plaintext::serve_until(listener, router, connections_max, &env, signals::interrupted()).await;
+    plaintext::serve_until(listener, router, connections_max, &env, stop).await;
 }
 
 async fn check(State(checker): State<Checker>, parts: Parts) -> Response {

@@ -68,6 +68,11 @@ pub struct Args {
     #[arg(long, value_name = "DURATION", default_value_t = 86_400,
           value_parser = kindred_cli::duration::seconds_in::<u64>(60..=86_400))]
     failstatic: u64,
+    /// How long to keep answering after SIGTERM while /readyz fails, such as 10s, so that a balancer can stop sending
+    /// requests first.
+    #[arg(long, value_name = "DURATION", default_value_t = 0,
+          value_parser = kindred_cli::duration::seconds_in::<u64>(0..=3_600))]
+    drain: u64,
     /// Capacity of the verified-token cache, in sessions. Each takes at most 128 bytes.
     #[arg(long, value_name = "COUNT", default_value_t = 1_000_000,
           value_parser = clap::value_parser!(u64).range(1_000..=100_000_000))]
@@ -129,17 +134,20 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         Checker { gateway: gateway.clone(), verifier: verifier.clone(), shares_nonces: args.dpop.share_dpop_nonces };
     let checks = listen_unauthenticated(&args.listen).await?;
     tracing::info!(listen = %checks.local_addr()?, "serving token checks");
-    let checks = http::serve_checks(checks, checker.clone(), http_max, env.clone());
+    let checks = http::serve_checks(checks, checker.clone(), http_max, env.clone(), drained(args.drain));
     let mut servers = vec![tasks.spawn("HTTP listener", checks)];
     if let Some(address) = &args.listen_grpc {
         let listener = listen_unauthenticated(address).await?;
-        let checks = grpc::serve(listener, readiness.clone(), checker.clone(), grpc_max, env.clone());
+        let checks =
+            grpc::serve(listener, readiness.clone(), checker.clone(), grpc_max, env.clone(), drained(args.drain));
         servers.push(tasks.spawn("gRPC listener", checks));
     }
     if let Some(address) = &args.listen_oauth {
         let listener = listen_unauthenticated(address).await?;
         let state = oauth::OauthState { checker, nodes, has_cnf: args.introspect_cnf };
-        servers.push(tasks.spawn("OAuth listener", oauth::serve(listener, state, oauth_max, env.clone())));
+        servers.push(
+            tasks.spawn("OAuth listener", oauth::serve(listener, state, oauth_max, env.clone(), drained(args.drain))),
+        );
     }
     if let Some((address, render)) = args.listen_operations.zip(render) {
         metrics::describe();
@@ -154,8 +162,14 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         task = gateway.panicked() => return Err(process::task_panicked(task)),
         () = signals::interrupted() => tracing::info!("not ready: shutting down"),
     }
-    let _ = tokio::time::timeout(SHUTDOWN_GRACE, futures::future::join_all(servers)).await;
+    let limit = Duration::from_secs(args.drain) + SHUTDOWN_GRACE;
+    let _ = tokio::time::timeout(limit, futures::future::join_all(servers)).await;
     gateway.save().await.context("--file")
+}
+
+async fn drained(drain_s: u64) {
+    signals::interrupted().await;
+    tokio::time::sleep(Duration::from_secs(drain_s)).await;
 }
 
 /// The connection limits of the HTTP, gRPC and OAuth listeners, lowered to fit the limit on open files.

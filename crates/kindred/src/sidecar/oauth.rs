@@ -14,7 +14,6 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::request::Parts;
 use http::{HeaderName, StatusCode, header};
-use kindred_cli::process::signals;
 use kindred_client::dpop::{self, NONCE_HEADER, PROOF_BYTES_MAX, PROOF_HEADER, Request, Scheme};
 use kindred_client::{Client, Verdict};
 use kindred_core::env::Env;
@@ -47,18 +46,18 @@ pub(super) struct OauthState {
     pub(super) has_cnf: bool,
 }
 
-pub(super) async fn serve(listener: Box<dyn Listener>, state: OauthState, connections_max: usize, env: Env) {
+pub(super) async fn serve(
+    listener: Box<dyn Listener>,
+    state: OauthState,
+    connections_max: usize,
+    env: Env,
+    stop: impl Future<Output = ()>,
+) {
     let introspection = Router::new().route("/introspect", post(introspect)).with_state(state.clone());
     let revocation = Router::new().route("/revoke", post(revoke)).with_state(state);
     let router = trace::http(introspection, "POST /introspect").merge(trace::http(revocation, "POST /revoke"));
-    plaintext::serve_until(
-        listener,
-        router.layer(DefaultBodyLimit::max(BODY_BYTES_MAX)),
-        connections_max,
-        &env,
-        signals::interrupted(),
-    )
-    .await;
+    plaintext::serve_until(listener, router.layer(DefaultBodyLimit::max(BODY_BYTES_MAX)), connections_max, &env, stop)
+        .await;
 }
 
 /// The values of the form parameter `name`. One without a value is ignored (RFC 6749 §3.2).

@@ -14,7 +14,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::response::IntoResponse as _;
 use http::header::CONNECTION;
-use http::{HeaderMap, HeaderValue, Request, StatusCode};
+use http::{HeaderValue, Request, StatusCode};
 use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
 use kindred_http::{Connection, Ending, Handler};
 use kindred_wire::net::Stream;
@@ -86,7 +86,6 @@ pub(super) async fn serve(stream: Stream, router: Router, activity: Activity, ag
     let handler = Handler::new(move |request| respond(router.clone(), request, handling.clone(), expiry));
     let stream = Arc::new(Mutex::new(stream));
     let io = Box::new(TrackedStream { stream: stream.clone(), activity: activity.clone() });
-    // hyper's own refusal has no text, so its limit is above the one that `respond` explains.
     let connection = Connection::http1(kindred_http::http1(2 * HEADER_BYTES_MAX).max_headers(HEADERS_MAX), io, handler);
     let mut timer = pin!(sleep_until(activity.deadline()));
     let ending = pin!(std::future::poll_fn(|cx| {
@@ -115,8 +114,8 @@ async fn respond(
 ) -> Result<axum::response::Response, std::convert::Infallible> {
     activity.enter(Phase::Handling);
     let is_read = Arc::new(AtomicBool::new(request.body().is_end_stream()));
-    let mut response = match explain_large_headers(request.headers()) {
-        Some(text) => (StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, text).into_response(),
+    let mut response = match kindred_http::explain_large_headers(request.headers(), HEADER_BYTES_MAX) {
+        Some(text) => (StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, text + "\n").into_response(),
         None => router.oneshot(request.map(|body| TrackedBody { body, is_read: is_read.clone() })).await?,
     };
     // hyper closes a connection whose request body was not read, but would not announce that.
@@ -125,15 +124,6 @@ async fn respond(
     }
     activity.enter(Phase::Idle);
     Ok(response)
-}
-
-fn explain_large_headers(headers: &HeaderMap) -> Option<String> {
-    let bytes: usize = headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
-    if bytes <= HEADER_BYTES_MAX {
-        return None;
-    }
-    let (largest, _) = headers.iter().max_by_key(|(_, value)| value.len())?;
-    Some(format!("the headers have {bytes} bytes, but the limit is {HEADER_BYTES_MAX}; the largest is `{largest}`\n"))
 }
 
 /// A request body that records whether it was read to its end.

@@ -15,8 +15,14 @@ use crate::support::{KillOnDrop, wait_for};
 
 async fn start(site: &Site) -> Sidecar {
     let tls = site.path("tls");
-    let sidecar =
-        Sidecar::spawn(&["--address", &site.node.gateway, "--tls", tls.to_str().unwrap(), "--share-dpop-nonces"]);
+    let sidecar = Sidecar::spawn(&[
+        "--address",
+        &site.node.gateway,
+        "--tls",
+        tls.to_str().unwrap(),
+        "--share-dpop-nonces",
+        "--drain=1h",
+    ]);
     sidecar.wait_ready().await;
     sidecar
 }
@@ -32,7 +38,7 @@ async fn proof_id(sidecar: &Sidecar, headers: &str) -> String {
 }
 
 #[tokio::test]
-async fn sidecars_share_nonces_through_a_rotation_name_replays_and_end_streams() {
+async fn sidecars_share_nonces_through_a_rotation_name_replays_end_streams_and_drain() {
     run_test(async {
         let site = Site::start().await;
         let mut phone = site.register("ann").await;
@@ -60,6 +66,15 @@ async fn sidecars_share_nonces_through_a_rotation_name_replays_and_end_streams()
         let refusals = wait_for("a refusal", arrived).await;
         let refusals: Vec<_> = refusals.iter().map(|(index, it)| (*index, it.verdict())).collect();
         assert_eq!(refusals, [(1, Verdict::SignedOut)]);
+
+        let owner = Holder { device: phone.device.clone(), token: site.token(&phone).await };
+        old.terminate();
+        let draining = async || {
+            let (_, body) = send_request(&old.operations, "GET /readyz", "").await?;
+            if body.contains("shutting down") { Ok(()) } else { Err(body) }
+        };
+        wait_for("a failing readiness check", draining).await;
+        wait_valid(&old, async || signed(&owner, &old).await).await;
     })
     .await;
 }

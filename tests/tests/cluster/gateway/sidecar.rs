@@ -69,6 +69,12 @@ impl Sidecar {
         Self { checks, operations, oauth, grpc, child: KillOnDrop(child) }
     }
 
+    pub fn terminate(&self) {
+        // Use the shell builtin: slim images have no `kill` program.
+        let sent = std::process::Command::new("sh").arg("-c").arg(format!("kill -TERM {}", self.child.0.id())).status();
+        assert!(sent.unwrap().success());
+    }
+
     pub fn channel(&self) -> Channel {
         channel(Arc::new(Tcp), &self.grpc).unwrap()
     }
@@ -260,8 +266,6 @@ async fn gateways_survive_an_outage_and_apply_revocations() {
 fn stop(sidecar: &mut Sidecar) {
     // `wait` closes the child's standard input, which would also stop it.
     let _lifeline = sidecar.child.0.stdin.take();
-    // Use the shell builtin: slim images have no `kill` program.
-    let sent = std::process::Command::new("sh").arg("-c").arg(format!("kill -TERM {}", sidecar.child.0.id())).status();
-    assert!(sent.unwrap().success());
+    sidecar.terminate();
     assert!(sidecar.child.0.wait().unwrap().success());
 }

@@ -177,9 +177,9 @@ async fn assert_sizes_are_limited(gateway: &Gateway) {
             assert_eq!(refusal_of(&browser, post(GET_CLUSTER, malformed)).await, "INVALID_REQUEST");
         }
     }
-    let (head, _) =
+    let (head, body) =
         send_request(&gateway.address, "GET /", &format!("x-long: {}\r\n", "a".repeat(20_000))).await.unwrap();
-    assert!(head.starts_with("HTTP/1.1 431"), "{head}");
+    assert!(head.starts_with("HTTP/1.1 431") && body.contains("16384; the largest is `x-long`"), "{head}{body}");
 }
 
 /// Sends `bytes` and returns all that arrives until the gateway closes the connection.

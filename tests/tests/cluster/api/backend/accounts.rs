@@ -49,6 +49,8 @@ async fn each_call_changes_the_account_and_yields_its_event(app: &App) {
 
     let stranger = Backend { key: "x".repeat(32), ..backend.clone() };
     stranger.refused("lock", change.clone(), (401, "CALLER_NOT_ALLOWED")).await;
+    let oversized = Backend { key: "x".repeat(20_000), ..backend.clone() };
+    oversized.refused("lock", change.clone(), (431, "INVALID_REQUEST")).await;
     backend.refused("sign-out", session(SessionId([7; 16])), (404, "SESSION_UNKNOWN")).await;
     backend.refused("lock", with("note", json!("x".repeat(300_000))), (413, "INVALID_REQUEST")).await;
     assert_eq!(backend.ok("lock", change.clone()).await, json!({}));
