@@ -319,7 +319,7 @@ export const RevokeAccessReplySchema: GenMessage<RevokeAccessReply> = /*@__PURE_
   messageDesc(file_kindred_account_v1_lifecycle, 7);
 
 /**
- * Any node answers any call, from cluster version 3. The caller is the primary, or an operator, who sends no proof.
+ * Any node answers any call. The caller is the primary, or an operator, who sends no proof.
  *
  * @generated from service kindred.account.v1.Lifecycle
  */
@@ -346,7 +346,7 @@ export const Lifecycle: GenService<{
     output: typeof ApproveRecoveryReplySchema;
   },
   /**
-   * Objects to the pending recovery on the owner's behalf. Operators only, from cluster version 4.
+   * Objects to the pending recovery on the owner's behalf. Operators only.
    *
    * @generated from rpc kindred.account.v1.Lifecycle.RejectRecovery
    */
@@ -357,8 +357,7 @@ export const Lifecycle: GenService<{
   },
   /**
    * Keeps all earlier logins from registering or recovering an id, and cancels its pending recovery. It leaves the
-   * primary and the waiting period alone, needs no account, and works during an incident. Operators only, from cluster
-   * version 4.
+   * primary and the waiting period alone, needs no account, and works during an incident. Operators only.
    *
    * @generated from rpc kindred.account.v1.Lifecycle.RevokeAccess
    */

@@ -83,8 +83,7 @@ export type OpenTicketRequest = Message<"kindred.pairing.v1.OpenTicketRequest"> 
   method: Method;
 
   /**
-   * CODE only: id of the account to link to, 1 to 64 bytes. An account can have any number of open codes. At
-   * cluster version 1 it accepts only one: the latest, unless an earlier one has been typed.
+   * CODE only: id of the account to link to, 1 to 64 bytes. An account can have any number of open codes.
    *
    * @generated from field: bytes account = 61;
    */
@@ -645,7 +644,7 @@ export type ScanTicketReply = Message<"kindred.pairing.v1.ScanTicketReply"> & {
   numberMatch: boolean;
 
   /**
-   * Absent if no gateway reported anything about the companion, and before cluster version 3.
+   * Absent if no gateway reported anything about the companion.
    *
    * @generated from field: kindred.pairing.v1.RequestContext context = 700;
    */
