@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use protox::prost_reflect::{DescriptorPool, FieldDescriptor, Kind, MessageDescriptor};
 
-const FILES: [&str; 24] = [
+const FILES: [&str; 26] = [
     "kindred/error/v1/error.proto",
     "kindred/session/v1/model.proto",
     "kindred/session/v1/nonces.proto",
@@ -24,8 +24,10 @@ const FILES: [&str; 24] = [
     "kindred/admin/v1/linking.proto",
     "kindred/admin/v1/nodes.proto",
     "kindred/admin/v1/placement.proto",
+    "kindred/status/v1/gateways.proto",
     "kindred/status/v1/inspection.proto",
     "kindred/status/v1/status.proto",
+    "kindred/status/v1/steps.proto",
     "kindred/edge/v1/keys.proto",
     "kindred/edge/v1/revocations.proto",
     "kindred/edge/v1/watches.proto",

@@ -121,3 +121,29 @@ def test_after_a_pause_old_revocations_count_only_in_an_outage(monkeypatch, fail
     state = State(nodes.clock)
     follower = Follower(nodes, state)
     assert run(scenario()) == verdict
+
+
+@pytest.mark.parametrize(("stable_s", "has_grown"), [(3600, True), (0, False)])
+def test_only_a_lasting_stream_resets_the_backoff(monkeypatch, stable_s, has_grown):
+    class Nodes(ScriptedNodes):
+        async def lines(self, url, path, body):
+            async for line in super().lines(url, path, body):
+                yield line
+            raise BackendError("UNREACHABLE", "")
+
+    async def record(self, seconds):
+        delays.append(seconds)
+
+    async def follow():
+        follower = Follower(nodes, State(nodes.clock))
+        await follower.start()
+        await nodes.is_over.wait()
+        await follower.stop()
+
+    delays = []
+    monkeypatch.setattr(backoff, "DELAY_S_MIN", 0.05)
+    monkeypatch.setattr(backoff, "STABLE_S", stable_s)
+    monkeypatch.setattr(backoff.Backoff, "_sleep", record)
+    nodes = Nodes(10, a=[(IDLE, CURRENT)])
+    run(follow())
+    assert (delays[-1] >= backoff.DELAY_S_MAX / 2) == has_grown

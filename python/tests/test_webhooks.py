@@ -96,3 +96,20 @@ def test_rare_and_unknown_events(name, data, kind, attribute, value):
     body = json.dumps({"id": "evt_1", "type": name, "timestamp": "2026-01-02T03:04:05.678Z", "data": data}).encode()
     event = verify_webhook(*signed(body), OTHER_SECRET)
     assert (type(event), getattr(event, attribute), event.data) == (kind, value, data)
+
+
+@pytest.mark.parametrize(
+    ("name", "kind", "end"),
+    [
+        ("fault.started", events.FaultStarted, {}),
+        ("fault.updated", events.FaultUpdated, {}),
+        ("fault.ended", events.FaultEnded, {"ended_ms": 5, "record_lost": True}),
+    ],
+)
+def test_fault_events(name, kind, end):
+    fields = {"fault": "f", "state": "active", "severity": "outage", "cause": "c", "next_step": "n", "tickets": ["0a"]}
+    fields |= {"sequence": 1, "users": 2, "started_ms": 3, "detected_ms": 4, **end}
+    data = {"ended_ms": None, "record_lost": False, **fields}
+    body = json.dumps({"id": "evt_1", "type": name, "timestamp": "2026-01-02T03:04:05.678Z", "data": data}).encode()
+    event = verify_webhook(*signed(body), OTHER_SECRET)
+    assert event == kind("evt_1", name, event.timestamp, data, **fields)

@@ -17,6 +17,26 @@ const LINK_METHODS = [
   'kindred.status.v1.Status.GetSummary',
 ];
 
+// Fields of those calls that the SDK neither sends nor reads. The decoder skips them.
+const UNUSED_FIELDS = {
+  GetNonceReply: ['first_slot', 'slot_count'],
+  Offered: ['reference'],
+  OpenTicketReply: ['watch_secret', 'reference'],
+  Receipt: [
+    'session',
+    'seq',
+    'version_before',
+    'version_after',
+    'digest_after',
+    'sessions_before',
+    'sessions_after',
+    'log_index',
+  ],
+  Requester: ['location'],
+  Token: ['expires_after_ms'],
+  WatchTicketRequest: ['watch_secret'],
+};
+
 function buf(args, input) {
   const options = { input, stdio: ['pipe', 'pipe', 'inherit'], maxBuffer: 64 * 1024 * 1024 };
   const { error, status, stdout } = spawnSync('buf', args, options);
@@ -31,20 +51,26 @@ function generate(output) {
   const image = JSON.parse(buf(['build', '../proto', ...types, '--exclude-source-info', '--output', '-#format=json']));
   // A file's options name its Go and Java packages.
   for (const file of image.file) delete file.options;
+  for (const message of image.file.flatMap((file) => file.messageType ?? [])) {
+    message.field = message.field?.filter(({ name }) => !UNUSED_FIELDS[message.name]?.includes(name));
+  }
   buf(['generate', '-#format=json', '--template', 'buf.gen.link.yaml', '--output', output], JSON.stringify(image));
-  const link = join(output, 'src/gen/link');
-  for (const [name, code] of readCode(link)) writeFileSync(join(link, name), withCompressibleDescriptor(code));
+  for (const [name, code] of readCode(join(output, 'src/gen'))) {
+    if (/^(link|google)\//.test(name))
+      writeFileSync(join(output, 'src/gen', name), withCompressibleDescriptor(name, code));
+  }
 }
 
 /** Percent-encodes the file's descriptor, for `toBase64` in src/encoding/descriptor.ts. */
-function withCompressibleDescriptor(code) {
+function withCompressibleDescriptor(name, code) {
+  const src = '../'.repeat(name.split('/').length);
   const escape = (byte) => `%${Buffer.from(byte, 'latin1').toString('hex')}`;
   const encode = (base64) =>
     Buffer.from(base64, 'base64')
       .toString('latin1')
       .replace(/[^\w./]/g, escape);
   return code
-    .replace(/^import /m, 'import { toBase64 } from "../../../../../encoding/descriptor.js";\n$&')
+    .replace(/^import /m, `import { toBase64 } from "${src}encoding/descriptor.js";\n$&`)
     .replace(/fileDesc\("(.*?)"/, (_, base64) => `fileDesc(toBase64("${encode(base64)}")`);
 }
 

@@ -11,6 +11,7 @@ import { Nonces } from './rpc/nonces.js';
 import { clusterMismatch, Proofs } from './rpc/proofs.js';
 import type { TombstoneType } from './rpc/status.js';
 import type { diagnose } from './status/diagnose.js';
+import type { status } from './status/summary.js';
 import { indexedDbStorage } from './storage/indexed-db.js';
 import { Store } from './storage/store.js';
 import type { Algorithm, CallOptions, Connection, Failure, Fetch, KindredOptions } from './types.js';
@@ -33,10 +34,11 @@ export type Publish = (change: Partial<LiveState>) => void;
 /** The code that a login page loads late or never, and that shared modules therefore must not import. */
 export interface Parts {
   diagnose: typeof diagnose;
+  status: typeof status;
   signerKeys?: SignerKeys;
   tombstone?: TombstoneType;
   /** Wraps the `fetch` that reaches the gateway. */
-  wrapFetch?: (gateway: URL, send: Fetch) => Fetch;
+  wrapFetch: (gateway: URL, send: Fetch, options: KindredOptions) => Fetch;
 }
 
 /** What all parts of one client share. */
@@ -69,7 +71,7 @@ export class Context {
     // A browser's `fetch` throws if it is called as the method of another object.
     const send: Fetch = (input, init) => (options.fetch ?? fetch)(input, init);
     const url = parseUrl(options.url, 'url');
-    const gateway = new Gateway(url, parts.wrapFetch?.(url, send) ?? send, parts.tombstone);
+    const gateway = new Gateway(url, parts.wrapFetch(url, send, options), parts.tombstone);
     const cluster = options.clusterId === undefined ? undefined : hex(parseId(options.clusterId, 'clusterId'));
     if (!Object.hasOwn(PARAMETERS, options.algorithm ?? 'P-256')) throw invalid('algorithm', "'P-256' or 'Ed25519'");
     checkTimeout(options.timeoutMs);

@@ -12,7 +12,7 @@ import { scan } from './enrollment/scan.js';
 import { startSignIn } from './enrollment/sign-in.js';
 import { TombstoneSchema } from './gen/kindred/session/v1/model_pb.js';
 import { Handoffs } from './handoff/handoffs.js';
-import { withOptionalApp } from './rpc/app.js';
+import { withLabels } from './labels/headers.js';
 import { listSessions } from './session/account-watch.js';
 import { type AuthorizationHeaders, authorize, authorizedFetch, keepDpopNonce } from './session/authorization.js';
 import { toDevice } from './session/convert.js';
@@ -24,7 +24,7 @@ import { toStoredDevice } from './session/stored-device.js';
 import { Tokens } from './session/tokens.js';
 import { diagnose } from './status/diagnose.js';
 import { signOutWarning, status } from './status/summary.js';
-import type { ServiceStatus, SignOutWarning } from './status/types.js';
+import type { SignOutWarning } from './status/types.js';
 import type { Algorithm, CallOptions, ConfirmOptions, Device, KindredOptions } from './types.js';
 import type { RecoverOptions, RegisterOptions, ScannedRequest, Session, SignOutOptions } from './types.js';
 
@@ -61,7 +61,7 @@ export class Kindred extends Client {
    */
   static async open(options: KindredOptions): Promise<Kindred> {
     const signerKeys = options.signer ? new SignerKeys(options.signer) : undefined;
-    const parts = { diagnose, signerKeys, tombstone: TombstoneSchema, wrapFetch: withOptionalApp };
+    const parts = { diagnose, status, signerKeys, tombstone: TombstoneSchema, wrapFetch: withLabels };
     return new Kindred(await Context.open(options, parts), new Tokens());
   }
 
@@ -69,11 +69,6 @@ export class Kindred extends Client {
   get deviceKey(): Uint8Array | undefined {
     const { key } = this.#ctx.store.record.value;
     return key && publicKeyOf(key);
-  }
-
-  /** Asks how well linking works for everyone, and for the open incidents. Makes one attempt. */
-  status(options?: CallOptions): Promise<ServiceStatus> {
-    return this.#ctx.run(options, (signal) => status(this.#ctx, signal));
   }
 
   /**
@@ -223,18 +218,22 @@ export class Kindred extends Client {
   }
 
   /**
-   * Returns the session's token. It is bound to the device key; prefer `fetch` or `authorize`. Pass `renew` after a
-   * server has refused it as STALE.
+   * Returns the session's token. It is bound to the device key; prefer `fetch` or `authorize`. Pass `refused` after
+   * a server has refused it as STALE.
    */
   token(
     options?: CallOptions & {
       /** Gets a new token even if the stored one has not expired. */
       renew?: boolean;
+      /** Like `renew`, but within the limit that `fetch` keeps to. Beyond it, the stored token is returned. */
+      refused?: boolean;
     },
   ): Promise<string> {
     return this.#asSession(options, async (me, signal) => {
       if (options?.renew) await this.#tokens.renewNow(me, signal);
-      return (await this.#tokens.get(me, signal)).jwt;
+      const token = await this.#tokens.get(me, signal);
+      const renewed = options?.refused ? await this.#tokens.replace(me, token, 'app', signal) : undefined;
+      return (renewed ?? token).jwt;
     });
   }
 
@@ -265,6 +264,8 @@ export class Kindred extends Client {
    *
    * After a 401, it repeats the request with the server's `DPoP-Nonce`, or once with a renewed token. While Kindred is
    * unreachable, it uses the last token. The client's deadline does not cover your API, so pass a `signal`.
+   *
+   * Refusals cause at most three renewals at once, and then one a minute. Beyond that, it returns the 401.
    *
    * It does not check whose URL it is given: any server that you call receives the token. The proof covers the method
    * and the URL's origin and path, but not the query or the body.

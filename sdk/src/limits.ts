@@ -1,6 +1,9 @@
 // The cluster's limits that the SDK checks before it stores or signs a value.
 export const ACCOUNT_BYTES_MAX = 64;
 export const LABEL_BYTES_MAX = 64;
+export const LABEL_NAME_CHARS_MAX = 24;
+/** Labels of the app's own, besides the standard ones. */
+export const APP_LABELS_MAX = 4;
 export const NAME_BYTES_MAX = 128;
 export const ENVELOPE_BYTES_MAX = 64 * 1024;
 export const PASTED_CODE_BYTES_MAX = 256;
@@ -36,6 +39,9 @@ export const SIGNER_TIMEOUT_MS = 120_000;
 export const SIGNER_RETRY_MS = 5_000;
 export const BACKOFF_MIN_MS = 100;
 export const BACKOFF_MAX_MS = 8_000;
+/** Background work waits this much longer after each final refusal, up to the maximum. Jitter may double the wait. */
+export const REFUSAL_STEP_MS = 2_000;
+export const REFUSAL_PAUSE_MS_MAX = 10_000;
 /** Consecutive repeats without a delay, each with a new nonce, token, key or epoch. */
 export const REPAIRS_MAX = 5;
 /** Silence after which a stream is reopened. An account's watch has a heartbeat every 30 s. */

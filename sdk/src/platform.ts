@@ -25,6 +25,11 @@ export function isReactNative(): boolean {
   return (globalThis.navigator as Navigator | undefined)?.product === 'ReactNative';
 }
 
+export function defaultPlatform(): string {
+  if (isReactNative()) return 'react-native';
+  return typeof location === 'undefined' ? 'node' : 'web';
+}
+
 export function checkPlatform(options: KindredOptions): void {
   const unsupported = (lack: string, remedy: string) => {
     const advice = isReactNative() && !substitutes.check ? "import from '@kindred/sdk/native'" : remedy;

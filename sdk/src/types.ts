@@ -28,6 +28,14 @@ export interface KindredOptions {
   url: string | URL;
   /** Shown to the owner of the account. */
   device?: Partial<DeviceDescription>;
+  /**
+   * Groups this device with others in the cluster's health, such as `{ channel: 'beta' }`. Never put a user's id here.
+   *
+   * The SDK fills in `os`, `os_version`, `browser` and `browser_version`. You may replace those, and add four labels. A
+   * name has 1 to 24 of the characters a-z, 0-9 and _, and a value at most 64 bytes. An empty value omits its label,
+   * and `false` omits all.
+   */
+  labels?: Record<string, string> | false;
   /** Holds one device. Defaults to IndexedDB, so Node programs must set it. */
   storage?: KindredStorage;
   /** Type of new device keys. Defaults to P-256, or to Ed25519 if the cluster refuses that. */
@@ -184,6 +192,8 @@ export interface ScannedRequest {
   location: string;
   /** What the gateway observed. Absent if the cluster does not report it. */
   context?: RequestContext;
+  /** True while an incident is open. Fake codes are more common then, so warn the owner more strongly. */
+  duringIncident?: boolean;
   /** If present, approve only if the companion shows the same four digits. */
   number?: string;
   /** The deadline for the decision, on this device's `Date.now()` clock. */

@@ -54,7 +54,7 @@ export async function openWebSocket(
       // A close code proves nothing. This read finds a tombstone, or renews a token that the cluster also refuses.
       await kindred.listDevices({ signal });
       // The cluster itself accepts a token that is below a floor.
-      if (verdict === 'STALE') await kindred.token({ signal, renew: true });
+      if (verdict === 'STALE') await kindred.token({ signal, refused: true });
       return connect(kindred, target, options, signal);
     }
   });

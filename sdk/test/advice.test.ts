@@ -2,6 +2,7 @@
 import { expect, onTestFinished, test, vi } from 'vitest';
 import { verify } from '../src/crypto/app-signature.js';
 import { generateKey, sign } from '../src/crypto/keys.js';
+import { alreadyLinked } from '../src/enrollment/common.js';
 import { messageOf } from '../src/errors.js';
 import { Kindred, memoryStorage } from '../src/index.js';
 import { clusterMismatch } from '../src/rpc/proofs.js';
@@ -44,8 +45,9 @@ test('a browser gets advice for a browser', () => {
   expect(unreachable('url', 'Failed to fetch', new TypeError()).advice).toContain('offline');
 });
 
-test('another cluster is no reason to discard the session', () => {
+test('another cluster or account is no reason to discard the session', () => {
   expect(clusterMismatch('a', 'b').advice).toContain('keep the session');
+  expect(alreadyLinked().advice).toContain('keep it');
 });
 
 test('failures of WebCrypto are typed', async () => {

@@ -76,7 +76,18 @@ test('without an answer from the gateway, the result says that it cannot tell', 
   expect(await laptop.status()).toMatchObject({ condition: 'unreachable', partial: true });
   const error = await refusal(laptop.link({ timeoutMs: 3000 }));
   expect(await error.diagnosis).toMatchObject({ cause: 'UNKNOWN', source: 'local', evidence: [] });
-  expect((await error.diagnosis)!.advice).toEqual(['KEEP_SESSION', 'SWITCH_NETWORK', 'WAIT']);
+  expect(await error.diagnosis).toMatchObject({
+    advice: ['KEEP_SESSION', 'WAIT'],
+    steps: ['REFRESH', 'CHECK_CLOCK', 'OTHER_NETWORK'],
+  });
+});
+
+test('a timeout is no evidence against the network, and gets the safe steps', async () => {
+  const laptop = await open('laptop', { device: { platform: 'web' } });
+  expect(await laptop.diagnose({ reason: 'TIMED_OUT' }, { stage: 'history' })).toMatchObject({
+    cause: 'UNKNOWN',
+    steps: ['REFRESH', 'OTHER_BROWSER', 'PRIVATE_WINDOW', 'CHECK_CLOCK', 'OTHER_NETWORK'],
+  });
 });
 
 test('a gateway without a cluster is a fault of the server', async () => {

@@ -35,6 +35,17 @@ test('a policy refuses an old version and a method, and says what would work', a
   expect(typed).toMatchObject({ reason: 'CALLER_NOT_ALLOWED', policyVersion, metadata: { allowed_methods: 'qr' } });
 });
 
+test("a scan tells of an incident, and the status has the incident's updates", async () => {
+  const phone = await newPhone();
+  const scan = async () => phone.scan((await offer(await open('laptop'))).qr);
+  expect((await scan()).duringIncident).toBe(false);
+  const { id } = await openIncident();
+  for (const message of ['Found', 'Fixed']) await ctl('incident', 'update', id, '--message', message);
+  const updates = ['Fixed', 'Found'].map((message) => ({ message, postedAt: expect.any(Number) }));
+  await expect.poll(() => phone.status()).toMatchObject({ linking: expect.any(String), incidents: [{ id, updates }] });
+  expect((await scan()).duringIncident).toBe(true);
+});
+
 test('during an incident, signing out all others needs a confirmation, and unlinking one does not', async () => {
   const [first, second] = [await pair(), await pair()];
   const incident = await openIncident();

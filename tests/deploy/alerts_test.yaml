@@ -182,7 +182,7 @@ tests:
       - series: 'kindred_frontend_call_seconds_count{namespace="healthy", instance="a"}'
         values: 0+1000x30
     alert_rule_test:
-      - {alertname: KindredCallsFailing, eval_time: 3m, exp_alerts: []}
+      - {alertname: KindredCallsFailing, eval_time: 0m, exp_alerts: []}
       - alertname: KindredCallsFailing
         eval_time: 12m
         exp_alerts:
@@ -229,7 +229,7 @@ tests:
       - series: 'kindred_frontend_pairing_steps_total{namespace="healthy", instance="a", step="linked"}'
         values: 0+1x30
     alert_rule_test:
-      - {alertname: KindredPairingsFailing, eval_time: 5m, exp_alerts: []}
+      - {alertname: KindredPairingsFailing, eval_time: 0m, exp_alerts: []}
       - alertname: KindredPairingsFailing
         eval_time: 20m
         exp_alerts:
@@ -251,7 +251,7 @@ tests:
       - series: 'kindred_frontend_anomalies{namespace="healthy", instance="a", outcome="signed_out"}'
         values: 1x30
     alert_rule_test:
-      - {alertname: KindredLinksUnusual, eval_time: 5m, exp_alerts: []}
+      - {alertname: KindredLinksUnusual, eval_time: 4m, exp_alerts: []}
       - alertname: KindredLinksUnusual
         eval_time: 8m
         exp_alerts:
@@ -273,7 +273,7 @@ tests:
       - series: 'kindred_frontend_anomalies{namespace="healthy", instance="a", outcome="link_failed"}'
         values: 1x30
     alert_rule_test:
-      - {alertname: KindredHistoryStuck, eval_time: 5m, exp_alerts: []}
+      - {alertname: KindredHistoryStuck, eval_time: 4m, exp_alerts: []}
       - alertname: KindredHistoryStuck
         eval_time: 8m
         exp_alerts:
@@ -282,12 +282,12 @@ tests:
               summary: Unusually many new devices do not get their history.
               runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredhistorystuck
 
-  # A wave that has passed still alerts, and other outcomes do not count.
+  # It ends with the fault, and other outcomes do not count.
   - name: KindredSignOutWave
     interval: 1m
     input_series:
       - series: 'kindred_frontend_anomalies{namespace="failing", instance="a", outcome="signed_out"}'
-        values: 0x4 1 0x24
+        values: 0x4 1x4 0x20
       - series: 'kindred_frontend_anomalies{namespace="failing", instance="c", outcome="signed_out"}'
         values: 0x30
       - series: 'kindred_frontend_anomalies{namespace="healthy", instance="a", outcome="signed_out"}'
@@ -296,6 +296,7 @@ tests:
         values: 1x30
     alert_rule_test:
       - {alertname: KindredSignOutWave, eval_time: 4m, exp_alerts: []}
+      - {alertname: KindredSignOutWave, eval_time: 10m, exp_alerts: []}
       - alertname: KindredSignOutWave
         eval_time: 8m
         exp_alerts:
@@ -767,3 +768,271 @@ tests:
               runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredtelemetrydropped
           - exp_labels: {severity: warning, namespace: failing, instance: b}
             exp_annotations: *KindredTelemetryDropped
+
+  # It fires during an outage from minute 10 to 14, and not afterwards. A brief one does not count.
+  - name: KindredPairingsFailing
+    interval: 1m
+    input_series:
+      - series: 'kindred_frontend_pairing_failures_total{namespace="failing", instance="a", stage="link"}'
+        values: 0x10 500+500x3 2000x15
+      - series: 'kindred_frontend_pairing_steps_total{namespace="failing", instance="a", step="linked"}'
+        values: 0+100x10 1000x3 1100+100x15
+      - series: 'kindred_frontend_pairing_failures_total{namespace="healthy", instance="a", stage="link"}'
+        values: 0x10 100x19
+      - series: 'kindred_frontend_pairing_steps_total{namespace="healthy", instance="a", step="linked"}'
+        values: 0+100x30
+    alert_rule_test:
+      - {alertname: KindredPairingsFailing, eval_time: 10m, exp_alerts: []}
+      - {alertname: KindredPairingsFailing, eval_time: 16m, exp_alerts: []}
+      - {alertname: KindredPairingsFailing, eval_time: 21m, exp_alerts: []}
+      - {alertname: KindredPairingsFailing, eval_time: 22m, exp_alerts: []}
+      - {alertname: KindredPairingsFailing, eval_time: 23m, exp_alerts: []}
+      - alertname: KindredPairingsFailing
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: critical, namespace: failing}
+            exp_annotations:
+              summary: More than a quarter of the attempts to link a device fail.
+              runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredpairingsfailing
+
+  # It fires during an outage from minute 10 to 14, and not afterwards. A brief one does not count.
+  - name: KindredCallsFailing
+    interval: 1m
+    input_series:
+      - series: 'kindred_frontend_refusals_total{namespace="failing", instance="a", reason="DISK_FULL"}'
+        values: 0x10 1000+1000x3 4000x15
+      - series: 'kindred_frontend_call_seconds_count{namespace="failing", instance="a"}'
+        values: 0+1000x30
+      - series: 'kindred_frontend_refusals_total{namespace="healthy", instance="a", reason="DISK_FULL"}'
+        values: 0x10 200x19
+      - series: 'kindred_frontend_call_seconds_count{namespace="healthy", instance="a"}'
+        values: 0+1000x30
+    alert_rule_test:
+      - {alertname: KindredCallsFailing, eval_time: 10m, exp_alerts: []}
+      - {alertname: KindredCallsFailing, eval_time: 16m, exp_alerts: []}
+      - {alertname: KindredCallsFailing, eval_time: 17m, exp_alerts: []}
+      - {alertname: KindredCallsFailing, eval_time: 18m, exp_alerts: []}
+      - alertname: KindredCallsFailing
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: critical, namespace: failing}
+            exp_annotations:
+              summary: More than 5% of calls fail for a reason inside the cluster.
+              runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredcallsfailing
+
+  # Single failed rounds do not page.
+  - name: KindredProbeFailing
+    interval: 1m
+    input_series:
+      - series: 'kindred_probe_consecutive_failures{namespace="failing", instance="a"}'
+        values: 0x4 1 2 3 0x9
+      - series: 'kindred_probe_consecutive_failures{namespace="healthy", instance="a"}'
+        values: 0x3 1 0 1 0x9
+    alert_rule_test:
+      - {alertname: KindredProbeFailing, eval_time: 5m, exp_alerts: []}
+      - {alertname: KindredProbeFailing, eval_time: 10m, exp_alerts: []}
+      - alertname: KindredProbeFailing
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: critical, namespace: failing}
+            exp_annotations:
+              summary: The probe cannot do what users do through the public URL.
+              runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredprobefailing
+
+  # An outage that has paged does not also warn.
+  - name: KindredProbeUnreliable
+    interval: 1m
+    input_series:
+      - series: 'kindred_probe_failures_total{namespace="failing", instance="a", step="call"}'
+        values: 0+1x20
+      - series: 'kindred_probe_consecutive_failures{namespace="failing", instance="a"}'
+        values: 1x20
+      - series: 'kindred_probe_failures_total{namespace="healthy", instance="a", step="call"}'
+        values: 0+2x20
+      - series: 'kindred_probe_consecutive_failures{namespace="healthy", instance="a"}'
+        values: 0+2x20
+    alert_rule_test:
+      - {alertname: KindredProbeUnreliable, eval_time: 2m, exp_alerts: []}
+      - alertname: KindredProbeUnreliable
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: failing}
+            exp_annotations:
+              summary: Some of the probe's rounds fail.
+              runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredprobeunreliable
+
+  # A probe that restarts is not absent.
+  - name: KindredProbeAbsent
+    interval: 1m
+    input_series:
+      - series: 'kindred_probe_rounds_total{namespace="failing", instance="a"}'
+        values: 0+2x4 stale
+      - series: 'kindred_probe_rounds_total{namespace="healthy", instance="a"}'
+        values: 0+2x4 stale _ 0+2x20
+    alert_rule_test:
+      - {alertname: KindredProbeAbsent, eval_time: 8m, exp_alerts: []}
+      - alertname: KindredProbeAbsent
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: failing}
+            exp_annotations:
+              summary: The probe does not run, so an outage of the public URL would go unnoticed.
+              runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredprobeabsent
+
+  # Outcomes with an alert of their own do not count.
+  - name: KindredUsersAffected
+    interval: 1m
+    input_series:
+      - series: 'kindred_frontend_anomalies{namespace="failing", instance="a", outcome="other"}'
+        values: 0x4 1x4 0x9
+      - series: 'kindred_frontend_anomalies{namespace="failing", instance="a", outcome="denied"}'
+        values: 0x20
+      - series: 'kindred_frontend_anomalies{namespace="healthy", instance="a", outcome="other"}'
+        values: 0x20
+      - series: 'kindred_frontend_anomalies{namespace="healthy", instance="a", outcome="denied"}'
+        values: 1x20
+    alert_rule_test:
+      - {alertname: KindredUsersAffected, eval_time: 4m, exp_alerts: []}
+      - {alertname: KindredUsersAffected, eval_time: 10m, exp_alerts: []}
+      - alertname: KindredUsersAffected
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: critical, namespace: failing}
+            exp_annotations:
+              summary: Unusually many users cannot sign in, link again and again, or are lost in another way.
+              runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredusersaffected
+
+  # A fault that pages does not also warn.
+  - name: KindredFaultOpen
+    interval: 1m
+    input_series:
+      - series: 'kindred_frontend_faults{namespace="failing", instance="a", severity="warning"}'
+        values: 0x4 1x9
+      - series: 'kindred_frontend_faults{namespace="failing", instance="a", severity="critical"}'
+        values: 0x20
+      - series: 'kindred_frontend_faults{namespace="healthy", instance="a", severity="warning"}'
+        values: 0x20
+      - series: 'kindred_frontend_faults{namespace="healthy", instance="a", severity="critical"}'
+        values: 1x20
+    alert_rule_test:
+      - {alertname: KindredFaultOpen, eval_time: 4m, exp_alerts: []}
+      - alertname: KindredFaultOpen
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: failing}
+            exp_annotations:
+              summary: Health has found a fault that is minor or unconfirmed.
+              runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredfaultopen
+
+  # A renewal that is a minute late does not count.
+  - name: KindredListenerCertificateExpiring
+    interval: 1m
+    input_series:
+      - series: 'kindred_wire_tls_listener_certificate_expiring{namespace="failing", instance="a", listener="public"}'
+        values: 0x4 1x9
+      - series: 'kindred_wire_tls_listener_certificate_expiring{namespace="healthy", instance="a", listener="public"}'
+        values: 0x6 1 0x9
+    alert_rule_test:
+      - {alertname: KindredListenerCertificateExpiring, eval_time: 5m, exp_alerts: []}
+      - alertname: KindredListenerCertificateExpiring
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: failing, instance: a, listener: public}
+            exp_annotations:
+              summary: The certificate of a public gateway or of the backend API was not renewed in time.
+              runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredlistenercertificateexpiring
+
+  # A short-lived certificate that is renewed in time does not count.
+  - name: KindredListenerCertificateExpiryImminent
+    interval: 1m
+    input_series:
+      - series: 'kindred_wire_tls_listener_certificate_expiring{namespace="failing", instance="a"}'
+        values: 1x20
+      - series: 'kindred_wire_tls_listener_certificate_expiry_timestamp_seconds{namespace="failing", instance="a"}'
+        values: 86700x20
+      - series: 'kindred_wire_tls_listener_certificate_expiring{namespace="healthy", instance="a"}'
+        values: 0x20
+      - series: 'kindred_wire_tls_listener_certificate_expiry_timestamp_seconds{namespace="healthy", instance="a"}'
+        values: 3600x20
+    alert_rule_test:
+      - {alertname: KindredListenerCertificateExpiryImminent, eval_time: 5m, exp_alerts: []}
+      - alertname: KindredListenerCertificateExpiryImminent
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: {severity: critical, namespace: failing, instance: a}
+            exp_annotations:
+              summary: The certificate of a public gateway or of the backend API expires within a day, or has expired.
+              runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredlistenercertificateexpiryimminent
+
+  # A gateway that restarts at once does not count.
+  - name: KindredGatewayMissing
+    interval: 1m
+    input_series:
+      - series: 'kindred_frontend_gateways{namespace="failing", instance="a", state="missing"}'
+        values: 0x4 1x9
+      - series: 'kindred_frontend_gateways{namespace="healthy", instance="a", state="missing"}'
+        values: 0x6 1 0x9
+    alert_rule_test:
+      - {alertname: KindredGatewayMissing, eval_time: 5m, exp_alerts: []}
+      - alertname: KindredGatewayMissing
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: failing}
+            exp_annotations:
+              summary: A public gateway has stopped reporting without shutting down.
+              runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredgatewaymissing
+
+  # A rolling update does not count.
+  - name: KindredGatewaysDiffer
+    interval: 1m
+    input_series:
+      - series: 'kindred_frontend_gateways{namespace="failing", instance="a", state="differing"}'
+        values: 1x40
+      - series: 'kindred_frontend_gateways{namespace="healthy", instance="a", state="differing"}'
+        values: 1x10 0x30
+    alert_rule_test:
+      - {alertname: KindredGatewaysDiffer, eval_time: 10m, exp_alerts: []}
+      - alertname: KindredGatewaysDiffer
+        eval_time: 31m
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: failing}
+            exp_annotations:
+              summary: Public gateways have had different releases or settings for half an hour.
+              runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredgatewaysdiffer
+
+  # A gateway has no keys while it starts.
+  - name: KindredIdentityKeysExpiring
+    interval: 1m
+    input_series:
+      - series: 'kindred_gateway_jwks_valid_seconds{namespace="failing", instance="a"}'
+        values: 3660-60x20
+      - series: 'kindred_gateway_jwks_valid_seconds{namespace="healthy", instance="a"}'
+        values: 0 86400x20
+    alert_rule_test:
+      - {alertname: KindredIdentityKeysExpiring, eval_time: 0m, exp_alerts: []}
+      - {alertname: KindredIdentityKeysExpiring, eval_time: 5m, exp_alerts: []}
+      - alertname: KindredIdentityKeysExpiring
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {severity: critical, namespace: failing, instance: a}
+            exp_annotations:
+              summary: A public gateway's copy of the identity provider's keys expires within an hour, or it has none.
+              runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredidentitykeysexpiring
+
+  # Small offsets do not count.
+  - name: KindredClocksDiffer
+    interval: 1m
+    input_series:
+      - series: 'kindred_frontend_clock_spread_seconds{namespace="failing", instance="a"}'
+        values: 5x20
+      - series: 'kindred_frontend_clock_spread_seconds{namespace="healthy", instance="a"}'
+        values: 0.3x20
+    alert_rule_test:
+      - {alertname: KindredClocksDiffer, eval_time: 5m, exp_alerts: []}
+      - alertname: KindredClocksDiffer
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: failing}
+            exp_annotations:
+              summary: The nodes' clocks are two seconds or more apart.
+              runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredclocksdiffer

@@ -88,7 +88,7 @@ def test_private_keys_reach_only_their_own_pods(variants: dict[str, list[Object]
         visible = b"".join(value for secret in mounted for value in secrets.get(secret, {}).values())
         roles = {"kindred": "node", "kindred-gateway": "gateway", "kindred-sidecar-example": "gateway"}
         found = [secret for secret, data in secrets.items() if "tls.key" in data and data["tls.key"] in visible]
-        assert found == [f"kindred-{roles.get(name, 'operator')}-tls"], name
+        assert found == ([] if name == "kindred-probe" else [f"kindred-{roles.get(name, 'operator')}-tls"]), name
         assert ("kindred-keys" in mounted) == (name == "kindred")
 
 

@@ -205,19 +205,27 @@ def test_the_gateway_accepts_the_settings_for_links_and_places(tmp_path: Path) -
 def test_a_cluster_forms_serves_and_is_restored(tmp_path: Path) -> None:
     run(program(), "ctl", "backup", "key", "--out", tmp_path / "backup.key")
     key = secret("kindred-backup-key", {"key": tmp_path / "backup.key"})
+    (tmp_path / "probe.key").write_text("k" * 32)
     values = {
+        "gateway": {"allowOrigins": ["https://app.invalid"], "statusPage": True},
+        "probe": {"enabled": True, "url": "http://kindred-gateway:7480", "origin": "https://app.invalid"},
         "tools": {"timeout": "100s"},
         "sidecarExample": {"enabled": True},
         "backup": {"enabled": True, "location": "/backups", "existingClaim": "backups"},
     }
     objects = render(values, profile="laptop")
-    machine = Machine(tmp_path / "first", [*objects, key])
+    machine = Machine(tmp_path / "first", [*objects, key, secret("kindred-probe", {"key": tmp_path / "probe.key"})])
     with machine.start_nodes():
         machine.run("kindred-init-1")
         assert "kindred-2" in machine.run("kindred-test")
         machine.run("kindred-scale")
         with machine.start("kindred-gateway"):
             machine.await_ready("kindred-gateway", 0)
+            command, environment = machine.command("kindred-probe", 0, "kindred-probe")
+            with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True) as probe:
+                first_round = next(iter(probe.stdout or []), "")
+                probe.terminate()
+            assert "All steps passed" in first_round
         machine.run("kindred-backup", index=0)
         cluster = json.loads(machine.run("kindred-backup", "--output=json"))["cluster"]
 

@@ -29,6 +29,7 @@ def test_the_values_of_an_earlier_release_are_enough(release: str, tmp_path: Pat
     (tmp_path / "chart/values.yaml").write_text(old)
     gateway = {"enabled": True, "openRegistration": True}
     values = {"gateway": gateway, **RESTORE, "backup": {"enabled": True, "location": "s3://bucket/a"}}
+    values["probe"] = {"enabled": True, "url": "https://link.invalid", "origin": "https://app.invalid"}
     (tmp_path / "values.yaml").write_text(yaml.safe_dump(values))
     for flags in ([], ["--is-upgrade"]):
         objects = parse(run(tool("helm"), "template", tmp_path / "chart", "-f", tmp_path / "values.yaml", *flags))

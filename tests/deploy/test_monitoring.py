@@ -106,12 +106,13 @@ def free_addresses(count: int) -> list[str]:
 
 
 class Deployment:
-    """Two nodes, a public gateway and a sidecar, with mutual TLS on loopback."""
+    """Two nodes, two public gateways and a sidecar, with mutual TLS on loopback."""
 
     def __init__(self, directory: Path, stack: contextlib.ExitStack) -> None:
         self.directory, self.stack = directory, stack
         self.program = os.environ.get("KINDRED_BIN") or pytest.fail("set KINDRED_BIN, or run `make test-deploy`")
-        a, b, peer_a, peer_b, self.public, self.checks, webhook, *self.operations = free_addresses(11)
+        a, b, peer_a, peer_b, self.public, self.checks, self.probe, webhook, secured, *rest = free_addresses(14)
+        self.operations = rest
         (directory / "secret").write_text("whsec_" + "A" * 32)
         self.env = {name: value for name, value in os.environ.items() if not name.startswith(("KINDRED_", "OTEL_"))}
         self.run("keys new --regions eu --out keys")
@@ -136,6 +137,17 @@ class Deployment:
         self.env |= {"KINDRED_ADDRESS": a, "KINDRED_TLS": "tls"}
         self.start(f"gateway --open-registration --listen {self.public} --listen-operations {self.operations[2]}")
         self.start(f"edge --listen {self.checks} --listen-operations {self.operations[3]}")
+        # Only a gateway with HTTPS and an identity provider has certificates and keys that expire.
+        key = {"kty": "OKP", "crv": "Ed25519", "kid": "a", "x": "11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}
+        (directory / "jwks").write_text(json.dumps({"keys": [key]}))
+        flags = "--jwt-issuer a --jwt-audience a --jwks jwks --public-certificate tls/a.pem --public-key tls/a.key"
+        self.start(f"gateway {flags} --listen {secured} --listen-operations {self.operations[4]}")
+
+    def start_probe(self) -> None:
+        (self.directory / "probe.key").write_text("k" * 32)
+        target = f"--url http://{self.public} --origin http://{self.public} --key-file probe.key"
+        self.start(f"probe {target} --interval 2s --timeout 3s --listen-operations {self.probe}")
+        self.operations.append(self.probe)
 
     def run(self, arguments: str) -> str:
         command = [self.program, *arguments.split()]
@@ -166,6 +178,7 @@ class Deployment:
         self.start(f"companion --keys refused.json --output json {public}")
         assert get(self.public, "/kindred.account.v1.Account/GetCluster")[0] == 415
         assert get(self.checks, "/")[0] == 401
+        self.start_probe()
 
 
 @pytest.fixture
@@ -175,11 +188,13 @@ def deployment(tmp_path: Path) -> Iterator[Deployment]:
 
 
 def test_alerts_use_series_that_exist_before_any_traffic(deployment: Deployment) -> None:
-    def check() -> list[str]:
+    def check(alerts: list[dict[str, Any]]) -> list[str]:
         scraped = deployment.scrape()
-        return [f"{alert['alert']}: {found}" for alert in ALERTS for found in problems(alert["expr"], scraped)]
+        return [f"{alert['alert']}: {found}" for alert in alerts for found in problems(alert["expr"], scraped)]
 
-    eventually(check)
+    eventually(lambda: check([alert for alert in ALERTS if "Probe" not in alert["alert"]]))
+    deployment.start_probe()
+    eventually(lambda: check(ALERTS))
 
 
 def test_dashboard_uses_series_that_exist(deployment: Deployment) -> None:
@@ -214,6 +229,13 @@ def test_alert_has_a_case_that_fires_and_one_that_does_not(alert: dict[str, Any]
         checks = [check for check in case["alert_rule_test"] if check["alertname"] == alert["alert"]]
         outcomes |= {bool(check["exp_alerts"]) for check in checks if has_neighbour}
     assert outcomes == {True, False}
+
+
+def test_no_page_comes_from_a_gateways_refusals_or_waits_on_a_rate() -> None:
+    for alert in (alert for alert in ALERTS if alert["labels"]["severity"] == "critical"):
+        assert not re.search(r"kindred_gateway_\w+_total", alert["expr"]), f"strangers can cause {alert['alert']}"
+        has_rate = re.search(r"\b(rate|increase)\(", alert["expr"])
+        assert not (has_rate and "for" in alert), f"{alert['alert']} can first fire after the fix"
 
 
 def test_alerts_and_runbook_sections_match() -> None:

@@ -138,7 +138,7 @@ def test_private_cas_reach_the_gateway_backups_and_restores() -> None:
                 assert volumes[mount["name"]]["configMap"]["name"] == "private"
                 assert variables(container)["SSL_CERT_DIR"] == "/etc/ssl/certs"
                 trusting.add(container["name"])
-    assert trusting == {"gateway", "save", "verify", "restore"}
+    assert trusting == {"gateway", "probe", "save", "verify", "restore"}
 
 
 def test_extra_volumes_reach_their_containers() -> None:

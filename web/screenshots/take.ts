@@ -57,11 +57,11 @@ test('the console during a bad rollout', async ({ browser }) => {
     expect((await ctl('rollout', 'status')).rollouts[0].state).toBe('rolled_back');
   }, 120_000);
 
-  const page = await newPage(browser, { width: 1100, height: 800 });
+  const page = await newPage(browser, { width: 1100, height: 900 });
   await page.goto(cluster.console_url);
   await eventually(async () => {
     await page.goto(new URL('/health', cluster.console_url).href);
-    expect(await page.innerText('main')).toContain('Failed links: policy 1');
+    expect(await page.getByRole('region', { name: 'Summary' }).innerText()).toMatch(/policy 1.*since/);
   });
   await page.screenshot({ path: image('console') });
 });

@@ -21,7 +21,7 @@ export function App({ role, kindred }: { role: Role; kindred: Kindred }) {
         <OtherCluster onReset={reset} />
       ) : (
         <>
-          <Notices kindred={kindred} state={state} />
+          <Notices role={role} kindred={kindred} state={state} />
           <Page kindred={kindred} state={state} />
         </>
       )}
@@ -31,6 +31,7 @@ export function App({ role, kindred }: { role: Role; kindred: Kindred }) {
             This erases the page's key and data, as if you had lost the device. Kindred is not told, so the device stays
             in the account's list.
           </p>
+          {state.session && <p>It does not fix a problem with the service. During one, stay signed in.</p>}
         </Dialog>
       )}
     </Frame>
@@ -83,6 +84,7 @@ function OtherCluster({ onReset }: { onReset: () => Promise<void> }) {
         This page was set up for another one. Without <code>--data</code>, <code>kindred dev</code> forgets all accounts
         when it stops.
       </p>
+      <p>Start over only if that cluster no longer exists. It erases this page’s key.</p>
       <ProblemNotice problem={action.problem} />
       <Button kind="primary" busy={action.busy} onClick={() => action.run(onReset)}>
         Start over

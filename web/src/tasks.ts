@@ -1,6 +1,7 @@
 // Background work that survives outages and runs in one tab at a time.
 
-const RETRY_MS = 2_000;
+const RETRY_MS_MIN = 1_000;
+const RETRY_MS_MAX = 10_000;
 
 type Task = (signal: AbortSignal) => Promise<void>;
 
@@ -38,13 +39,13 @@ function runUnderLock(name: string, task: Task): () => void {
   const controller = new AbortController();
   const { signal } = controller;
   const run = async () => {
-    for (;;) {
+    for (let delayMs = RETRY_MS_MIN; ; delayMs = Math.min(2 * delayMs, RETRY_MS_MAX)) {
       try {
         return await task(signal);
       } catch (error) {
         signal.throwIfAborted();
         console.warn(`${name} failed and will be retried:`, error);
-        await sleep(RETRY_MS, signal);
+        await sleep(delayMs * (1 + Math.random()), signal);
       }
     }
   };

@@ -155,7 +155,7 @@ test('a ticket and its account can be followed from the scan to the sign-out', a
   await inspect(page, 'account');
 });
 
-test('a bad rollout shows as the worst segment, and then as rolled back', async ({ newProfile }) => {
+test('a bad rollout leads the health page, and shows as rolled back', async ({ newProfile }) => {
   const page = await signIn(newProfile);
   for (let round = 0; round < 6; round++) await traffic(LAPTOP, DESKTOP_APP, TABLET);
   const plan = join(cluster.nodes[0].dir, 'plan.toml');
@@ -176,18 +176,20 @@ test('a bad rollout shows as the worst segment, and then as rolled back', async 
   await inspect(page, 'rollout-rolled-back');
 
   await visit(page, 'Pairing health');
-  await reloadUntil(page, 'Failed links: policy 1');
-  expect(await rows(page, 'Segments').first().innerText()).toMatch(/web 2\.8\.1.*v1 candidate.*100%.*CLIENT_OUTDATED/s);
-  expect(await rows(page, 'Platform').first().innerText()).toContain('web');
-  expect(await page.getByRole('region', { name: 'Funnel' }).innerText()).toMatch(/Opened\s+\d+ and \d+ failed/);
-  const trend = page.getByRole('img', { name: /Over time. Opened/ });
-  const heights = await trend.locator('.failed').evaluateAll((all) => all.map((r) => r.getBoundingClientRect().height));
-  expect(Math.max(...heights)).toBeGreaterThan(0);
+  await eventually(async () => {
+    await page.reload();
+    expect(await page.getByRole('region', { name: 'Summary' }).innerText()).toMatch(/policy 1.*since.*Next step/s);
+  });
+  expect(await rows(page, 'Groups').first().innerText()).toMatch(/policy 1 \(candidate\)\s+0%.*CLIENT_OUTDATED/s);
+  expect(await page.getByRole('img', { name: 'Success over time' }).locator('.fault').count()).toBe(1);
+  expect(await page.getByRole('table', { name: 'Timeline' }).innerText()).toMatch(/fault detected.*StartRollout/s);
   await inspect(page, 'health');
   await page.getByRole('link', { name: '15 min' }).click();
-  await rows(page, 'Platform').getByRole('link', { name: 'desktop' }).click();
-  await ui.shows(page, 'Nothing failed in this window.');
-  expect(new URL(page.url()).search).toBe('?window=900&platform=desktop');
+  await page.getByRole('link', { name: 'platform', exact: true }).click();
+  await rows(page, 'Groups').getByRole('link', { name: 'desktop' }).click();
+  await ui.shows(page, 'Platform: desktop');
+  expect(await page.getByRole('table', { name: 'Steps' }).innerText()).not.toContain('CLIENT_OUTDATED');
+  expect(new URL(page.url()).search).toBe('?window=900&by=platform&platform=desktop');
 });
 
 test('incidents are listed with who opened and closed them', async ({ newProfile }) => {
@@ -195,7 +197,9 @@ test('incidents are listed with who opened and closed them', async ({ newProfile
   await ctl('incident', 'open', '--region', 'boston', '--message', 'Linking is slow in North America.');
   await ctl('incident', 'close', '--note', 'The provider repaired the link.');
   await ctl('incident', 'open', '--message', 'Some browsers cannot be linked. Your devices stay signed in.');
+  await ctl('incident', 'update', '--message', 'A fix is on its way.');
   await visit(page, 'Incidents');
+  await ui.shows(page, 'A fix is on its way.');
   await ui.shows(page, 'Some browsers cannot be linked.');
   expect(await rows(page, 'Closed incidents').innerText()).toMatch(/boston.*by operator.*by operator.*repaired/s);
   await inspect(page, 'incidents');
@@ -204,7 +208,7 @@ test('incidents are listed with who opened and closed them', async ({ newProfile
   await page.goto('about:blank');
   await page.setContent(await readFile(file, 'utf8'));
   expect(await page.getByRole('table', { name: 'Timeline' }).innerText()).toMatch(
-    /rolled back.*Incident 2 was opened/s,
+    /rolled back.*Incident 2 was opened.*A fix is on its way/s,
   );
   expect(await rows(page, 'Operator actions').first().innerText()).toContain('operator');
   await inspect(page, 'incident-report');

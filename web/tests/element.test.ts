@@ -2,13 +2,16 @@
 
 import { Kindred, memoryStorage } from '@kindred/sdk';
 import { randomUUID } from 'node:crypto';
+import { once } from 'node:events';
+import { createServer, type Server } from 'node:http';
+import type { AddressInfo } from 'node:net';
 import { fileURLToPath } from 'node:url';
 import type { Page } from 'playwright-core';
 import { build, type Rolldown } from 'vite';
 import { beforeAll, expect, onTestFinished } from 'vitest';
-import { capture, IS_FIREFOX, MOBILE, type NewProfile, review, test } from './support/browser';
+import { capture, changeWindows, IS_FIREFOX, MOBILE, type NewProfile, review, test } from './support/browser';
 import { cluster, startGateway } from './support/cluster';
-import { eventually } from './support/eventually';
+import { eventually, WAIT_MS } from './support/eventually';
 import * as ui from './support/pages';
 import { database } from './support/storage';
 
@@ -63,6 +66,12 @@ async function newPhone(account = `ann-${randomUUID().slice(0, 8)}`) {
   onTestFinished(() => phone.close());
   await phone.register({ account });
   return { phone, account };
+}
+
+async function listen(server: Server): Promise<string> {
+  await once(server.listen(0, '127.0.0.1'), 'listening');
+  onTestFinished(() => server.close().closeAllConnections());
+  return `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
 }
 
 async function readQr(page: Page): Promise<string> {
@@ -282,6 +291,53 @@ test('the last QR code counts down to its expiry, and one that is overdue in an 
   await ui.shows(page, 'Getting a code…');
   await show('online', -1);
   await ui.shows(page, 'This code changes in 0:00');
+});
+
+test('a refused origin is told from a gateway that does not answer, and neither blames the user', async ({
+  browser,
+}) => {
+  // Playwright answers preflights itself on a page with routes, so this page has a server.
+  const site = createServer(({ url = '' }, response) => {
+    response.setHeader('content-type', scripts.has(url) ? 'text/javascript' : 'text/html');
+    response.end(scripts.get(url) ?? `<meta name="color-scheme" content="light dark"><style>${STYLE}</style>`);
+  });
+  const broken = createServer((_, response) => response.destroy());
+  const gateways = [await startGateway('--allow-origin', 'https://app.example.com'), await listen(broken)];
+  const origin = await listen(site);
+  const show = async (url: string) => {
+    const page = await changeWindows(() => browser.newPage());
+    onTestFinished(() => changeWindows(() => page.close()));
+    await page.goto(origin);
+    await page.evaluate(
+      `document.body.innerHTML = '<kindred-link url="${url}"></kindred-link>'; import('/element.js')`,
+    );
+    await page.getByText('Figures', { exact: true }).waitFor({ timeout: WAIT_MS });
+    await capture(page, url === gateways[0] ? 'element-refused-origin' : 'element-safe-steps');
+    return page.locator('[part=diagnosis]').innerText();
+  };
+  const [refused, unreachable] = await Promise.all(gateways.map(show));
+  expect(refused).toMatch(/It is the service, not you.*does not accept calls from this page/s);
+  expect(refused).not.toContain('network');
+  expect(unreachable).toMatch(/No cause was found.*Refresh.*another browser.*private window.*time.*another network/s);
+});
+
+test('it asks for the status twice a minute at most, and keeps an outage that it can no longer confirm', async ({
+  newProfile,
+}) => {
+  const { page } = await openPage(newProfile, '<kindred-link></kindred-link>');
+  await page.clock.install();
+  await page.evaluate(`polls = 0; Object.assign(document.querySelector('kindred-link'), {
+    texts: { 'outage.linkingDown': 'Gestört' },
+    client: { state: { status: 'unlinked' }, on: () => () => {}, link: () => new Promise(() => {}),
+      status: async () => polls++ ? { condition: 'unreachable' } : { linking: 'outage', incidents: [] } } })`);
+  await page.clock.runFor(600_000);
+  await ui.shows(page, 'Gestört');
+  const polls = await page.evaluate<number>('polls');
+  expect(polls).toBeGreaterThan(1);
+  expect(polls).toBeLessThanOrEqual(21);
+  await page.locator('kindred-link').evaluate((element) => element.remove());
+  await page.clock.runFor(600_000);
+  expect(await page.evaluate('polls')).toBeLessThanOrEqual(polls + 1);
 });
 
 test("it works in React, with the app's client", async ({ newProfile }) => {

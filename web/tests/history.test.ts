@@ -68,6 +68,7 @@ describe.concurrent('history', () => {
     });
     await ui.link(phone, companion);
     await ui.shows(companion, 'chat 3 was damaged or changed on the way');
+    await ui.shows(companion, 'Stay signed in: this browser is linked');
     await ui.shows(phone, 'History could not be sent');
     await ui.listsDevices(companion, ["Ann's phone", 'Laptop']);
     await capture(companion, 'failed');

@@ -73,6 +73,36 @@ test(
   },
 );
 
+test('during an incident, the login screen has its latest update, and an approval warns of fake codes', async ({
+  newProfile,
+}) => {
+  const { phone } = await ui.register(await newProfile());
+  const id = String((await ctl('incident', 'open', '--message', MESSAGE)).incident.id);
+  onTestFinished(() => ctl('incident', 'close', id));
+  for (const update of ['We have found the cause.', 'A fix is rolling out.'])
+    await ctl('incident', 'update', id, '--message', update);
+  const companion = await ui.openCompanion(await newProfile());
+  const outage = companion.locator('[part=outage][role=status]');
+  // A node caches the status, and the element's next poll is far off.
+  await eventually(async () => {
+    await companion.reload();
+    await outage.getByText('A fix is rolling out.').waitFor({ timeout: 2_000 });
+  });
+  expect(await companion.getByText(MESSAGE).count()).toBe(1);
+  expect(await outage.innerText()).not.toContain('found the cause');
+  await review(companion, 'incident-login');
+  await companion.locator('kindred-link').evaluate((element) => element.toggleAttribute('hide-status'));
+  await outage.waitFor({ state: 'detached' });
+
+  await phone.reload();
+  await ui.scan(phone, companion);
+  await phone.getByRole('alert').getByText('Beware of fake codes').waitFor();
+  await review(phone, 'phone-incident-approval');
+  await ui.button(phone, 'Approve').click();
+  await ui.confirm(phone, 'Link it');
+  await ui.button(companion, 'Sign out').waitFor();
+});
+
 test('a stepped-up QR pairing shows the same number on both screens', async ({ newProfile }) => {
   await withPolicy('step_up = "always"');
   const { phone } = await ui.register(await newProfile());

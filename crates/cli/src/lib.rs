@@ -9,6 +9,7 @@ pub mod config;
 pub mod connect;
 pub mod duration;
 pub mod failpoints;
+pub mod health;
 pub mod import;
 pub mod keys;
 pub mod launcher;

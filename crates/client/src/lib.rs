@@ -95,11 +95,13 @@ use kindred_core::env::Env;
 use kindred_wire::app::App;
 use kindred_wire::calls::{RpcChannel, calls};
 use kindred_wire::convert::Invalid;
+use kindred_wire::labels::LABELS_METADATA;
 use kindred_wire::net::Net;
 use kindred_wire::nonce;
 use kindred_wire::reason::{Reason, Retry};
 use kindred_wire::resend::resend_if_unsent;
 use kindred_wire::status::{Failure, SCOPE, metadata, retry_after};
+use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tonic::{Code, Response, Status};
 
 use crate::device::SigningContext;
@@ -110,6 +112,7 @@ pub use chain::{ChainError, View};
 pub use device::{Device, LinkedDevice, Qr, request_id};
 pub use gateway::{Gateway, Verdict};
 pub use kindred_core::id::{KeyType, PublicKey};
+pub use kindred_wire::labels::ClientLabels;
 pub use rpc::account_recovery::AccountRecoveryProgress;
 #[doc(hidden)]
 pub use rpc::account_recovery::AccountRecoveryProgress as RecoveryProgress;
@@ -235,6 +238,8 @@ pub struct Client {
     confirmed_incident: Option<u64>,
     login_age_ms: Option<u64>,
     app: Option<App>,
+    /// Encoded once, so that a call only clones it.
+    labels: Option<AsciiMetadataValue>,
     requests_nonces: bool,
     /// When a server last failed to offer `GetNonce`.
     nonces_unsupported_at: Arc<parking_lot::Mutex<Option<tokio::time::Instant>>>,
@@ -260,6 +265,7 @@ impl Client {
             confirmed_incident: None,
             login_age_ms: None,
             app: None,
+            labels: None,
             requests_nonces: true,
             nonces_unsupported_at: Arc::default(),
         })
@@ -273,9 +279,23 @@ impl Client {
     }
 
     /// Names the app that the device runs now, for pairing health. Without it, the app at registration counts.
+    /// The client then also reports its operating system; see [`Self::with_labels`].
     #[must_use]
     pub fn with_app(mut self, platform: &str, app_version: &str) -> Self {
         self.app = Some(App { platform: platform.to_owned(), version: app_version.to_owned() });
+        if self.labels.is_some() { self } else { self.with_labels(ClientLabels::default()) }
+    }
+
+    /// Sets the labels by which health groups this device, such as a release channel. `os` defaults to the operating
+    /// system of this process, so set it if the client acts for another device. Never put a user's id in a label.
+    #[must_use]
+    pub fn with_labels(mut self, mut labels: ClientLabels) -> Self {
+        if labels.get("os").is_none() {
+            _ = labels.insert("os", std::env::consts::OS);
+        }
+        let mut metadata = MetadataMap::new();
+        labels.add_to(&mut metadata);
+        self.labels = metadata.remove(LABELS_METADATA);
         self
     }
 
@@ -471,6 +491,19 @@ mod tests {
             let error = client.call_with_retries(attempt).await.unwrap_err();
             assert_eq!(error.status().map(Status::message), Some(expected));
         }
+    }
+
+    #[tokio::test]
+    async fn only_a_device_reports_labels_and_its_own_take_precedence() {
+        let client = || Client::connect(Arc::new(kindred_wire::net::Tcp), &["127.0.0.1:1".into()]).unwrap();
+        let sent = |client: Client| {
+            let request = client.with_metadata(|_, request: tonic::Request<()>| request)(client.nth(0), ());
+            request.metadata().get(LABELS_METADATA).map(|value| value.to_str().unwrap().to_owned())
+        };
+        assert_eq!(sent(client()), None);
+        assert!(sent(client().with_app("desktop", "1")).unwrap().starts_with("os="));
+        let own = "channel=a%26b&os=tv";
+        assert_eq!(sent(client().with_labels(ClientLabels::parse(own)).with_app("tv", "1")).unwrap(), own);
     }
 
     #[tokio::test]

@@ -23,6 +23,7 @@
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
+use futures::FutureExt as _;
 use kindred_core::crypto::request_hash::{METHOD_RENEW, renew};
 use kindred_core::env::Env;
 use kindred_core::id::RequestId;
@@ -35,7 +36,7 @@ use kindred_wire::reason::Reason;
 use kindred_wire::token::Audience;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
 use crate::{Client, Error, LinkedDevice, may_retry, request_id};
@@ -43,6 +44,8 @@ use crate::{Client, Error, LinkedDevice, may_retry, request_id};
 const RETRY_INTERVAL: Duration = Duration::from_secs(20);
 /// Minimum delay between renewals, however often gateways reject the token.
 const RENEWAL_INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// What that delay grows to while they reject each new token too.
+const RENEWAL_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
 /// Renews one device's token in the background until the last clone is dropped.
 ///
@@ -83,6 +86,8 @@ impl TokenRefresher {
     }
 
     /// Returns a replacement for a token that a gateway rejected as STALE or MALFORMED, renewing early if necessary.
+    ///
+    /// While gateways reject the replacements too, each call waits longer, up to a minute.
     pub async fn replace_rejected(&self, rejected: &str) -> Result<session::Token, Arc<Error>> {
         let is_match = |token: &session::Token| token.jwt == rejected;
         let mut state = self.state.clone();
@@ -121,6 +126,7 @@ async fn refresh_loop(
     sender: watch::Sender<TokenState>,
     renew_now: Arc<Notify>,
 ) {
+    let mut interval = RENEWAL_INTERVAL_MIN;
     loop {
         let wall_ms = || env.clock.wall_ms();
         let mut renewed = client.renew_token(&linked, audience, wall_ms, request_id(&env)).await;
@@ -131,10 +137,13 @@ async fn refresh_loop(
                 renewed = client.renew_token_with_previous(&linked, audience, &last, wall_ms, request_id(&env)).await;
             }
         }
+        let is_replaced = renewed.is_ok() && sender.borrow().token.is_some();
         let due = match renewed {
             Ok(reply) => {
                 let token = reply.token.unwrap_or_default();
                 let due = Duration::from_millis(token.renew_after_ms);
+                // A request that arrived during the renewal was about the previous token.
+                _ = renew_now.notified().now_or_never();
                 sender.send_replace(TokenState { token: Some(token), error: None });
                 due
             }
@@ -150,9 +159,22 @@ async fn refresh_loop(
                 RETRY_INTERVAL
             }
         };
-        sleep(RENEWAL_INTERVAL_MIN).await;
-        let _ = timeout(client.retries.jitter(due * 2 / 3), renew_now.notified()).await;
+        let scheduled = RENEWAL_INTERVAL_MIN + client.retries.jitter(due * 2 / 3);
+        interval = wait_for_renewal(&renew_now, scheduled, interval, is_replaced).await;
     }
+}
+
+/// Waits until the `scheduled` renewal, or for a requested one but at least for `interval`. Returns the next interval.
+async fn wait_for_renewal(renew_now: &Notify, scheduled: Duration, interval: Duration, is_replaced: bool) -> Duration {
+    let started = Instant::now();
+    sleep(interval.min(scheduled)).await;
+    let is_requested = timeout(scheduled.saturating_sub(interval), renew_now.notified()).await.is_ok();
+    if !is_requested || started.elapsed() > 2 * RENEWAL_INTERVAL_MAX {
+        return RENEWAL_INTERVAL_MIN;
+    }
+    // A refused renewal may succeed soon, but a rejected replacement shows that renewing does not help.
+    let factor: u32 = if is_replaced { 8 } else { 2 };
+    (interval * factor).min(RENEWAL_INTERVAL_MAX)
 }
 
 impl Client {
@@ -265,5 +287,26 @@ impl Client {
     pub async fn retire_region_key(&self, name: &str) -> Result<Vec<admin::RegionKey>, Error> {
         let message = admin::RetireRegionKeyRequest { name: name.to_owned() };
         Ok(self.call(message, async |c, r| AdminClient::new(c).retire_region_key(r).await).await?.keys)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn renewals_slow_down_while_every_token_is_rejected() {
+        let renew_now = Notify::new();
+        let scheduled = Duration::from_secs(600);
+        let mut interval = RENEWAL_INTERVAL_MIN;
+        for (index, seconds) in [1, 2, 16, 60, 60].into_iter().enumerate() {
+            let started = Instant::now();
+            renew_now.notify_one();
+            interval = wait_for_renewal(&renew_now, scheduled, interval, index > 0).await;
+            assert_eq!(started.elapsed().as_secs(), seconds);
+        }
+        let started = Instant::now();
+        assert_eq!(wait_for_renewal(&renew_now, scheduled, interval, true).await, RENEWAL_INTERVAL_MIN);
+        assert_eq!(started.elapsed().as_secs(), 600);
     }
 }

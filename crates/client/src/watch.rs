@@ -41,6 +41,7 @@ use tonic::{Extensions, Status, Streaming};
 
 use crate::device::SigningContext;
 use crate::transport::nonces::Topic;
+use crate::transport::stream_failures::StreamFailures;
 use crate::{Client, Device, Error, RESIGNS_MAX, may_retry};
 
 /// Watches one ticket until it reaches a terminal state.
@@ -55,7 +56,7 @@ pub struct TicketWatch {
     last: Option<TicketEvent>,
     /// The latest version of the ticket that the caller has seen. Without one, the watch starts at the current state.
     version: Option<u64>,
-    failures: u32,
+    failures: StreamFailures,
 }
 
 /// A stream of one account's events, which resumes on another node after a failure.
@@ -64,7 +65,7 @@ pub struct AccountWatch {
     request: session::WatchAccountRequest,
     stream: Option<Streaming<session::WatchAccountReply>>,
     node: usize,
-    failures: u32,
+    failures: StreamFailures,
     requested: Option<bytes::Bytes>,
 }
 
@@ -78,7 +79,17 @@ impl Client {
         let stream = None;
         let last = None;
         let version = None;
-        TicketWatch { client, request, device, stale: 0, stream, node: 0, last, version, failures: 0 }
+        TicketWatch {
+            client,
+            request,
+            device,
+            stale: 0,
+            stream,
+            node: 0,
+            last,
+            version,
+            failures: StreamFailures::default(),
+        }
     }
 
     /// Watches `ticket` as the device that opened it, signing again when needed. The LINKED event includes the
@@ -95,17 +106,24 @@ impl Client {
         let account = raw(account.as_bytes());
         let home_region = home_region.to_owned();
         let request = session::WatchAccountRequest { account, from_set_version, home_region, from_record_version: 0 };
-        AccountWatch { client: self.clone(), request, stream: None, node: 0, failures: 0, requested: None }
+        AccountWatch {
+            client: self.clone(),
+            request,
+            stream: None,
+            node: 0,
+            failures: StreamFailures::default(),
+            requested: None,
+        }
     }
 
     /// Fails over and backs off before a watch resumes. Fails on a non-retryable error or after the last attempt.
-    pub(crate) async fn resume(&self, node: usize, failures: &mut u32, status: Status) -> Result<(), Error> {
-        *failures += 1;
-        if !may_retry(&status) || *failures >= self.retry_policy.attempts {
+    pub(crate) async fn resume(&self, node: usize, failures: &mut StreamFailures, status: Status) -> Result<(), Error> {
+        failures.record_failure();
+        if !may_retry(&status) || failures.since_message >= self.retry_policy.attempts {
             return Err(status.into());
         }
         self.fail_over(node);
-        tokio::time::sleep(self.backoff(&status, *failures)).await;
+        tokio::time::sleep(self.backoff(&status, failures.since_stable)).await;
         Ok(())
     }
 }
@@ -151,7 +169,7 @@ impl TicketWatch {
             };
             let status = match step {
                 Ok(Some(reply)) => {
-                    self.failures = 0;
+                    self.failures.record_message();
                     self.version = Some(reply.ticket_version);
                     // A resumed watch starts with the current state, which may be a duplicate.
                     if is_duplicate(self.last.as_ref(), reply.event.as_ref()) {
@@ -239,7 +257,7 @@ impl AccountWatch {
             };
             let status = match step {
                 Ok(Some(session::WatchAccountReply { event: Some(event) })) => {
-                    self.failures = 0;
+                    self.failures.record_message();
                     match &event {
                         AccountEvent::Snapshot(snapshot) => self.request.from_set_version = snapshot.set_version,
                         AccountEvent::Change(change) => self.request.from_set_version = change.version,

@@ -10,6 +10,10 @@ pub(crate) const HEADER_BYTES_MAX: usize = 32 * 1024;
 pub(crate) const QUERY_BYTES_MAX: usize = 8 * 1024;
 /// Rows of a table, or bars of a chart.
 pub(crate) const ROWS_MAX: usize = 256;
+/// Reasons that are named for one step.
+pub(crate) const REASONS_MAX: usize = 3;
+/// Dimensions that the health page offers, and that the report has a table for.
+pub(crate) const DIMENSIONS_MAX: usize = 32;
 
 pub(crate) const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a node may take before the next one is asked as well.

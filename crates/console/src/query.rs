@@ -14,6 +14,10 @@ impl Query {
         self.0.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
     }
 
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))
+    }
+
     pub(crate) fn with(&self, name: &str, value: &str) -> Self {
         let mut query = self.without(name);
         query.0.push((name.to_owned(), value.to_owned()));

@@ -150,6 +150,12 @@ pub const WEBHOOKS_KEPT: usize = 2 * WEBHOOKS_MAX;
 pub const WEBHOOK_EVENTS_HELD_MAX: usize = 50_000;
 /// Most of those events in one read or listing.
 pub const HELD_EVENTS_PAGE_MAX: usize = 512;
+/// Time from a fault's detection until webhooks announce it. Duplicate records of one fault merge meanwhile.
+pub const FAULT_ANNOUNCEMENT_DELAY_MS: u64 = 15_000;
+/// Time for which the record of an announced fault must be missing before webhooks report its end.
+pub const FAULT_RECORD_LOST_MS: u64 = 60_000;
+/// Most announced faults that are remembered for a webhook endpoint. Ended ones are forgotten first.
+pub const ANNOUNCED_FAULTS_MAX: usize = 128;
 
 /// Longest time between the arrival of a request and its proposal (`not_after`).
 pub const PROPOSE_WITHIN_MS_MAX: u64 = 60_000;

@@ -68,7 +68,7 @@ mod watches;
 use std::sync::{Arc, LazyLock};
 
 use futures::FutureExt as _;
-use futures::future::join3;
+use futures::future::join4;
 use kindred_core::env::Env;
 use kindred_core::limits::ACCOUNT_RECOVERY_WAIT_MS_DEFAULT;
 pub use kindred_wire::calls::REQUEST_BYTES_MAX;
@@ -98,6 +98,7 @@ use crate::revocations::RevocationsService;
 use crate::session::SessionService;
 use crate::session::nonces::NoncesService;
 use crate::status::detector::Detector;
+use crate::status::gateways::GatewaysService;
 use crate::status::{InspectionService, StatusService};
 use crate::subsystems::Subsystems;
 use crate::tokens::keys::KeysService;
@@ -212,10 +213,13 @@ pub fn frontend(
         .with_methods(server!(nonces_server, NoncesService::new(shared)))
         .with_methods(server!(status_server, StatusService::new(shared)))
         .with_methods(server!(inspection_server, InspectionService::new(shared)))
+        .with_methods(server!(gateways_server, GatewaysService::new(shared)))
         .with_methods(server!(handoff_server, HandoffService::new(shared)))
         .with_methods(server!(keys_server, KeysService::new(&shared.router, &shared.signer)));
     let history = shared.monitor.history.clone();
-    let tasks = join3(RolloutController::new(shared).run(), Detector::new(shared).run(), history.clone().run());
+    let gateways = shared.monitor.gateways.clone().run();
+    let tasks =
+        join4(RolloutController::new(shared).run(), Detector::new(shared).run(), history.clone().run(), gateways);
     let webhooks = Arc::new(WebhookSender::new(shared));
     let services = services.public(limits.call_timeout);
     let low_priority = shared.admission.low_priority.clone();

@@ -16,6 +16,10 @@ pub const PAIRING_STEPS: &str = "kindred_frontend_pairing_steps_total";
 pub const PAIRING_FAILURES: &str = "kindred_frontend_pairing_failures_total";
 pub const PAIRING_UNFINISHED: &str = "kindred_frontend_pairing_unfinished_total";
 pub const ANOMALIES: &str = "kindred_frontend_anomalies";
+pub const FAULTS: &str = "kindred_frontend_faults";
+pub const SUCCESS_RATIO: &str = "kindred_frontend_success_ratio";
+pub const GATEWAYS: &str = "kindred_frontend_gateways";
+pub const CLOCK_SPREAD: &str = "kindred_frontend_clock_spread_seconds";
 pub const PAIRING_DECLINED: &str = "kindred_frontend_pairing_declined_total";
 pub const PAIRING_STAGE_SECONDS: &str = "kindred_frontend_pairing_stage_seconds";
 pub const SIGN_OUTS: &str = "kindred_frontend_sign_outs_total";
@@ -65,12 +69,26 @@ pub const ALL: &[(&str, &str, &str, &str)] = &[
         "Scanned tickets that were never approved, and links whose handoff did not begin",
     ),
     (
+        SUCCESS_RATIO,
+        "gauge",
+        "journey: linking, signing_in, staying_connected",
+        "Share of the last 5 minutes' users who succeeded in time, or NaN; two nodes report it, so take the maximum",
+    ),
+    (
+        FAULTS,
+        "gauge",
+        "severity: notice, warning, critical, outage",
+        "Open faults; two nodes report it, so take the maximum",
+    ),
+    (
         ANOMALIES,
         "gauge",
         "outcome: link_failed, scan_unfinished, denied, handoff_not_begun, handoff_stalled, handoff_failed, \
-         handoff_skipped, signed_out, renewal_refused, renewal_stopped",
-        "Groups of users in which an outcome is unusually frequent; two nodes report it, so take the maximum",
+         handoff_skipped, signed_out, renewal_refused, renewal_stopped, other",
+        "Open critical faults with this outcome, and stopped renewals; two nodes report it, so take the maximum",
     ),
+    (GATEWAYS, "gauge", "state: live, missing, differing", "Public gateways; two nodes report it, so take the maximum"),
+    (CLOCK_SPREAD, "gauge", "", "Largest offset between two nodes' clocks; two nodes report it, so take the maximum"),
     (PAIRING_DECLINED, "counter", "stage; reason", "Attempts that the user or the account ended"),
     (
         PAIRING_STAGE_SECONDS,

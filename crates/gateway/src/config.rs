@@ -2,9 +2,11 @@
 
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::str::FromStr;
 use std::time::Duration;
 
 use ipnet::IpNet;
+use kindred_core::limits::LABEL_BYTES_MAX;
 
 use crate::{AllowedOrigin, IdentityProvider, LinkUrl, MethodPattern, PublicUrl};
 
@@ -19,6 +21,46 @@ pub enum Ownership {
     Development,
 }
 
+/// A gateway's name in health.
+#[derive(Clone, Debug)]
+pub struct GatewayName(String);
+
+impl GatewayName {
+    /// `HOST:SUFFIX`. A long host name keeps the end of its first label, in which those of pods differ.
+    pub fn of_host(host: &str, suffix: u32) -> Self {
+        let host = host.trim();
+        let is_long = format!("{host}:{suffix}").len() > LABEL_BYTES_MAX;
+        let host = host.split('.').next().filter(|_| is_long).unwrap_or(host);
+        let name = format!("{host}:{suffix}").replace(|c: char| !Self::allows(c), "-");
+        Self(name[name.len().saturating_sub(LABEL_BYTES_MAX)..].to_owned())
+    }
+
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    fn allows(c: char) -> bool {
+        c.is_ascii_alphanumeric() || "-._:".contains(c)
+    }
+}
+
+impl Default for GatewayName {
+    fn default() -> Self {
+        Self("gateway".to_owned())
+    }
+}
+
+impl FromStr for GatewayName {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        if !(1..=LABEL_BYTES_MAX).contains(&text.len()) || !text.chars().all(Self::allows) {
+            return Err(format!("a gateway's name has 1 to {LABEL_BYTES_MAX} ASCII letters, digits and `-._:`"));
+        }
+        Ok(Self(text.to_owned()))
+    }
+}
+
 /// PEM files for the public listener.
 #[derive(Clone, Debug)]
 pub struct TlsFiles {
@@ -30,6 +72,11 @@ pub struct TlsFiles {
 /// Start from [`Config::new`]. There is no `Default`, because no choice of [`Ownership`] is a safe one.
 #[derive(Clone, Debug)]
 pub struct Config {
+    pub name: GatewayName,
+    /// The program's version, for health.
+    pub release: String,
+    /// Whether `/status.html` is served.
+    pub has_status_page: bool,
     pub ownership: Ownership,
     /// Narrows the device-facing methods. Empty allows all of them.
     pub methods: Vec<MethodPattern>,
@@ -62,6 +109,9 @@ impl Config {
     /// Plain HTTP, every device-facing method, no other origin, no trusted proxy, and optional DPoP.
     pub fn new(ownership: Ownership) -> Self {
         Self {
+            name: GatewayName::default(),
+            release: env!("CARGO_PKG_VERSION").to_owned(),
+            has_status_page: false,
             ownership,
             methods: Vec::new(),
             origins: Vec::new(),
@@ -130,5 +180,21 @@ impl Limits {
 impl Default for Limits {
     fn default() -> Self {
         Self::DEFAULT
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kindred_test_support::fuzz;
+
+    use super::*;
+
+    #[test]
+    fn any_host_gives_a_valid_name_with_its_port() {
+        let long = format!("{}-x7k2p.example.com\n", "a".repeat(57));
+        assert!(GatewayName::of_host(&long, 7480).as_str().ends_with("a-x7k2p:7480"));
+        fuzz::run_text(1, &["Zoë's laptop", long.as_str()], 1_000, |host| {
+            assert!(GatewayName::of_host(host, 80).as_str().parse::<GatewayName>().unwrap().as_str().ends_with(":80"));
+        });
     }
 }

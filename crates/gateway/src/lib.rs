@@ -8,7 +8,7 @@
 //!
 //! The gateway stores nothing, and enforces docs/how-to/integrate-a-gateway.md. It must not know how the cluster stores
 //! sessions or verifies device proofs. **Invariant:** it reports SIGNED_OUT only with a tombstone from the cluster. Its
-//! own failures are retryable errors.
+//! own failures are retryable errors. `health` reports its refusals to the nodes, and `status` tells users of outages.
 //!
 //! Start with [`PublicGateway`] and [`Config`], then the method table in `rpc/methods.rs`.
 
@@ -16,6 +16,7 @@ mod auth;
 mod cluster;
 mod config;
 pub mod demo;
+mod health;
 pub mod links;
 pub mod metrics;
 mod nonce_cache;
@@ -24,7 +25,7 @@ mod quota;
 mod request;
 mod rpc;
 mod server;
-mod summary;
+mod status;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -39,7 +40,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::auth::jwks::JwksSource;
 pub use self::auth::owner::IdentityProvider;
-pub use self::config::{Config, Limits, Ownership, TlsFiles};
+pub use self::config::{Config, GatewayName, Limits, Ownership, TlsFiles};
 pub use self::links::LinkUrl;
 pub use self::request::client::parse_network;
 pub use self::request::keep_until_sent;
@@ -75,6 +76,8 @@ struct State {
     dpop: kindred_client::dpop::Verifier,
     nonces: nonce_cache::NonceCache,
     quotas: quota::Quotas,
+    counts: health::Counts,
+    status_page: status::page::StatusPage,
     tls: Option<ServerTls>,
     geo_database: Option<Arc<place::GeoDatabase>>,
     reload: Arc<Notify>,
@@ -90,6 +93,8 @@ impl PublicGateway {
             dpop: kindred_client::dpop::Verifier::new(env, config.dpop.clone()),
             nonces: nonce_cache::NonceCache::default(),
             quotas: quota::Quotas::new(&config.limits, env),
+            counts: health::Counts::new(&config.name, env),
+            status_page: status::page::StatusPage::default(),
             tls: config.tls.clone().map(|files| ServerTls::load("public", files)).transpose()?,
             geo_database: config.geo_database.clone().map(place::GeoDatabase::load).transpose()?,
             reload: Arc::default(),
@@ -128,8 +133,9 @@ impl PublicGateway {
             }
         };
         let reload = futures::future::join(reload_tls, reload_geo_database);
+        let serve = server::run(state.clone(), listener, routes, stop.cancelled());
         tokio::select! {
-            () = server::run(state.clone(), listener, routes, stop.cancelled()) => {}
+            _ = futures::future::join(serve, health::reporter::run(state, &stop)) => {}
             _ = futures::future::join3(state.cluster.check_health(), state.owners.refresh_keys(), reload) => {}
         }
     }

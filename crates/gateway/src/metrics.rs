@@ -6,6 +6,7 @@ pub const CONNECTIONS: &str = "kindred_gateway_connections";
 pub const REQUESTS: &str = "kindred_gateway_requests";
 pub const NODES: &str = "kindred_gateway_serving_nodes";
 pub const JWKS_LOADS: &str = "kindred_gateway_jwks_loads_total";
+pub const JWKS_VALID: &str = "kindred_gateway_jwks_valid_seconds";
 
 /// Every metric of the gateway: name, type, labels, help.
 pub const ALL: &[(&str, &str, &str, &str)] = &[
@@ -26,6 +27,7 @@ pub const ALL: &[(&str, &str, &str, &str)] = &[
     (REQUESTS, "gauge", "", "Requests in progress, including open streams"),
     (NODES, "gauge", "", "Nodes that passed their last health check"),
     (JWKS_LOADS, "counter", "outcome: ok, failed", "Attempts to load the identity provider's keys"),
+    (JWKS_VALID, "gauge", "", "Time for which those keys stay in use unless a load succeeds; 0 without keys"),
 ];
 
 /// Registers the help texts with the installed recorder.

@@ -10,8 +10,10 @@ use std::sync::Arc;
 use kindred_admission::{Clock, RateLimit, Refusal, Scope};
 use kindred_core::env::Env;
 use kindred_core::id::SessionId;
+use kindred_health::steps::GatewayRefusal;
 use parking_lot::Mutex;
 
+use crate::health::Refused;
 use crate::request::pacer::Pacer;
 use crate::{Limits, metrics};
 
@@ -137,6 +139,12 @@ pub(crate) enum Exceeded {
     Total,
     Address,
     Session,
+}
+
+impl Exceeded {
+    pub(crate) fn refused(&self) -> Refused {
+        Refused::retryable(if *self == Self::Total { GatewayRefusal::Busy } else { GatewayRefusal::Rate })
+    }
 }
 
 /// Counts against the limits until it is dropped.

@@ -9,6 +9,13 @@ pub fn bucket(ms: u64) -> usize {
     (bits as usize).min(BUCKETS - 1)
 }
 
+/// Adds one duration to a histogram.
+pub(crate) fn record(buckets: &mut Vec<u64>, ms: u64) {
+    let index = bucket(ms);
+    buckets.resize(buckets.len().max(index + 1), 0);
+    buckets[index] = buckets[index].saturating_add(1);
+}
+
 /// Adds the histogram `other` to `sum`.
 pub fn add(sum: &mut Vec<u64>, other: &[u64]) {
     if sum.len() < other.len() {

@@ -24,8 +24,32 @@ pub const SESSION_COUNTS_MAX: usize = 128;
 pub const SNAPSHOT_EVENTS_MAX: usize = 1_024;
 /// Accounts that are tracked for each count, and as many addresses.
 pub const SOURCES_MAX: usize = 16;
-/// Length of a platform or app version.
+/// Groups of users that one node counts with all their labels in one interval. Further ones keep only their segment.
+/// Calls that anyone can make have as many groups again.
+pub const DETAILED_GROUPS_MAX: usize = 128;
+/// Groups of users that one node counts by name in one interval. Further app versions are counted as `other`.
+pub const GROUPS_MAX: usize = 512;
+/// Groups of users with all their labels in a snapshot, and as many with only their segment.
+pub const SNAPSHOT_GROUPS_MAX: usize = 1_024;
+/// Affected users who are counted exactly. A larger number is an estimate, with a standard error of 9%.
+pub const USER_HASHES_MAX: usize = 128;
+/// Sample tickets of a fault.
+pub const SAMPLE_TICKETS_MAX: usize = 3;
+/// Faults that can be open at once.
+pub const OPEN_FAULTS_MAX: usize = 16;
+/// Anomalies in the record of one fault.
+pub const SYMPTOMS_MAX: usize = 6;
+/// Length of a platform, an app version or the value of another label.
 pub const LABEL_BYTES_MAX: usize = 64;
+
+/// Time after a scan within which the owner's answer counts as a success.
+pub const ANSWER_DEADLINE_MS: u64 = 45_000;
+/// Time within which a history handoff must complete to count as a success.
+pub const HISTORY_DEADLINE_MS: u64 = 600_000;
+/// Time within which linking a device with the same platform and name counts as a repeated link.
+pub const RELINK_MS: u64 = 86_400_000;
+/// Time for which a fault must stay undetected before it ends. A small fault takes up to 15 minutes.
+pub const FAULT_QUIET_MS: u64 = 120_000;
 
 /// Time without progress after which a retryable error counts as a failure. It outlasts an election.
 pub const RETRY_GRACE_MS: u64 = 10_000;
@@ -47,11 +71,11 @@ pub const HISTORY_DETAILED_SECONDS: u32 = 7_200;
 /// Resolution of older health history. Its charts keep their minutes.
 pub const HISTORY_INTERVAL_SECONDS: u32 = 900;
 /// Largest record of health history. The quietest segments are counted as `other` until it fits.
-pub const RECORD_BYTES_MAX: usize = 16 << 10;
+pub const RECORD_BYTES_MAX: usize = 32 << 10;
 /// Other nodes that keep a copy of a node's health history.
 pub const HISTORY_COPIES: usize = 2;
 /// Most health history on one node, including copies, in memory and on disk.
-pub const HISTORY_BYTES_MAX: usize = 48 << 20;
+pub const HISTORY_BYTES_MAX: usize = 96 << 20;
 
 const RECORDS_MAX: u32 = HISTORY_KEPT_SECONDS / HISTORY_INTERVAL_SECONDS
     + (HISTORY_DETAILED_SECONDS + HISTORY_INTERVAL_SECONDS) / LONG_INTERVAL_SECONDS;

@@ -3,12 +3,17 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use crate::latency;
-use crate::limits::{SESSION_COUNTS_MAX, SNAPSHOT_APPROVER_SEGMENTS_MAX, SNAPSHOT_EVENTS_MAX, SNAPSHOT_SEGMENTS_MAX};
+use crate::limits::{
+    SESSION_COUNTS_MAX, SNAPSHOT_APPROVER_SEGMENTS_MAX, SNAPSHOT_EVENTS_MAX, SNAPSHOT_GROUPS_MAX, SNAPSHOT_SEGMENTS_MAX,
+};
 use crate::outcome::{Outcome, sum};
 use crate::recorder::{OTHER, SegmentKey, common_platform};
-use crate::snapshot::{Anomaly, Baseline, Interval, OperatorAction, ReasonCount, Segment, SessionCount, Snapshot};
+use crate::snapshot::{
+    Anomaly, Baseline, Interval, Marker, OperatorAction, ReasonCount, Segment, SessionCount, Snapshot,
+};
 use crate::sources::Sources;
+use crate::steps::{GroupTable, StepInterval, add_totals};
+use crate::{faults, latency};
 
 /// Sightings of an anomaly, or identical operator actions, that are this close together are one.
 const EVENT_GAP_MS: u64 = 60_000;
@@ -22,7 +27,16 @@ pub fn merge(parts: impl IntoIterator<Item = Snapshot>) -> Snapshot {
     let mut merged = Snapshot::default();
     let mut segments = Segments::new();
     let mut series: BTreeMap<u32, Interval> = BTreeMap::new();
+    let mut groups = GroupTable::default();
+    let mut label_totals = GroupTable::default();
+    let mut step_series = BTreeMap::new();
     for part in parts {
+        merged.counts_steps |= part.counts_steps;
+        groups.add_groups(&part.user_groups());
+        label_totals.add_groups(&part.label_totals);
+        for interval in &part.step_series {
+            add_totals(step_series.entry(interval.age_seconds).or_default(), interval.steps.iter().copied());
+        }
         add_segments(&mut segments, part.finest_segments());
         add_events(&mut merged, &part);
         for interval in &part.series {
@@ -33,6 +47,10 @@ pub fn merge(parts: impl IntoIterator<Item = Snapshot>) -> Snapshot {
             );
         }
     }
+    merged.groups = groups.into_groups();
+    merged.label_totals = label_totals.busiest(SNAPSHOT_GROUPS_MAX);
+    merged.step_series =
+        step_series.into_iter().rev().map(|(age_seconds, steps)| StepInterval { age_seconds, steps }).collect();
     // A segment has only latencies if the node that counted its tickets is missing.
     segments.retain(|_, counts| volume(counts) > 0);
     with_segments(Snapshot { series: series.into_values().rev().collect(), ..merged }, segments)
@@ -42,12 +60,18 @@ pub fn merge(parts: impl IntoIterator<Item = Snapshot>) -> Snapshot {
 pub fn merge_baselines(parts: impl IntoIterator<Item = Baseline>) -> Baseline {
     let mut merged = Baseline::default();
     let mut segments = Segments::new();
+    let mut groups = GroupTable::default();
+    let mut label_totals = GroupTable::default();
     for part in parts {
+        groups.add_groups(&part.groups);
+        label_totals.add_groups(&part.label_totals);
         merged.seconds = merged.seconds.max(part.seconds);
         add_segments(&mut segments, &part.segments);
         part.sessions.iter().for_each(|count| add_session_count(&mut merged.sessions, count));
         part.expected_renewals.iter().for_each(|count| add_session_count(&mut merged.expected_renewals, count));
     }
+    merged.groups = groups.into_groups();
+    merged.label_totals = label_totals.busiest(SNAPSHOT_GROUPS_MAX);
     Baseline { segments: bounded(segments, SNAPSHOT_APPROVER_SEGMENTS_MAX), ..merged }
 }
 
@@ -124,7 +148,7 @@ pub(crate) fn add_reason(counts: &mut Vec<ReasonCount>, other: &ReasonCount) {
     }
 }
 
-/// Adds what `other` has besides segments and series.
+/// Adds what `other` has besides segments, groups and series.
 pub(crate) fn add_events(sum: &mut Snapshot, other: &Snapshot) {
     for (reason, count) in &other.sign_outs {
         add(sum.sign_outs.entry(reason.clone()).or_default(), *count);
@@ -133,6 +157,16 @@ pub(crate) fn add_events(sum: &mut Snapshot, other: &Snapshot) {
     other.sessions.iter().for_each(|count| add_session_count(&mut sum.sessions, count));
     other.anomalies.iter().for_each(|anomaly| add_anomaly(&mut sum.anomalies, anomaly));
     other.operator_actions.iter().for_each(|action| add_action(&mut sum.operator_actions, action));
+    other.faults.iter().for_each(|fault| faults::add(&mut sum.faults, fault));
+    other.markers.iter().for_each(|marker| add_marker(&mut sum.markers, marker));
+}
+
+/// Several nodes may have recorded the same marker.
+pub(crate) fn add_marker(markers: &mut Vec<Marker>, marker: &Marker) {
+    if let Err(at) = markers.binary_search(marker) {
+        markers.insert(at, marker.clone());
+        markers.truncate(SNAPSHOT_EVENTS_MAX);
+    }
 }
 
 pub(crate) fn add_session_count(counts: &mut Vec<SessionCount>, other: &SessionCount) {
@@ -159,16 +193,20 @@ pub(crate) fn add_session_count_within(counts: &mut Vec<SessionCount>, other: &S
     }
 }
 
-/// Joins the sightings of one anomaly, and keeps the figures of the worst.
+/// Joins the sightings of one anomaly, and keeps the figures of the worst. One that names a group absorbs those from
+/// before the group was known.
 pub(crate) fn add_anomaly(anomalies: &mut Vec<Anomaly>, other: &Anomaly) {
     let is_near = |a: &Anomaly, b: &Anomaly| a.first_seen_ms <= b.last_seen_ms.saturating_add(EVENT_GAP_MS);
     let mut joined = other.clone();
     anomalies.retain(|known| {
-        let is_same = known.is_same(&joined) && is_near(known, &joined) && is_near(&joined, known);
+        let is_same = (known.is_same(&joined) || known.names(&joined) || joined.names(known))
+            && is_near(known, &joined)
+            && is_near(&joined, known);
         if is_same {
             let first_seen_ms = known.first_seen_ms.min(joined.first_seen_ms);
             let last_seen_ms = known.last_seen_ms.max(joined.last_seen_ms);
-            let worst = if known.count > joined.count { known } else { &joined };
+            let worst =
+                if (known.is_named(), known.count) > (joined.is_named(), joined.count) { known } else { &joined };
             joined = Anomaly { first_seen_ms, last_seen_ms, ..worst.clone() };
         }
         !is_same

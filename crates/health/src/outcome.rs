@@ -1,4 +1,4 @@
-//! The ways in which users do not get what they came for, and how each is counted from a segment.
+//! The classes of losses in metrics and in the guardrail, and how each is counted from a segment's funnel.
 
 use serde::{Deserialize, Serialize};
 
@@ -23,6 +23,8 @@ pub enum Outcome {
     SignedOut,
     RenewalRefused,
     RenewalStopped,
+    /// The anomaly's step and reason describe it.
+    Other,
 }
 
 impl Outcome {
@@ -64,6 +66,7 @@ impl Outcome {
             Self::SignedOut => ("signed_out", "sign-outs"),
             Self::RenewalRefused => ("renewal_refused", "refused renewals"),
             Self::RenewalStopped => ("renewal_stopped", "missing renewals"),
+            Self::Other => ("other", "problems"),
         }
     }
 

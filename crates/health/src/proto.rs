@@ -6,13 +6,15 @@ use std::collections::BTreeMap;
 
 use kindred_wire::pb::status::v1 as pb;
 
-use crate::diagnosis::{Advice, Cause, Diagnosis, Evidence, Report};
+use crate::diagnosis::{Advice, Cause, Diagnosis, Evidence, Report, SafeStep};
+use crate::faults::{Difference, Fault, FaultState, Severity};
 use crate::outcome::Outcome;
 use crate::snapshot::{
-    Anomaly, Baseline, Cohort, IncidentNotice, Interval, OperatorAction, ReasonCount, Segment, SessionCount,
+    Anomaly, Baseline, Cohort, IncidentNotice, Interval, Marker, OperatorAction, ReasonCount, Segment, SessionCount,
     SessionEvent, Snapshot, Stage,
 };
 use crate::sources::Sources;
+use crate::steps::{Labels, Loss, Step, StepCount, StepInterval, StepTotal, UserGroup, Users};
 
 fn convert_all<A: Into<B>, B>(items: Vec<A>) -> Vec<B> {
     items.into_iter().map(Into::into).collect()
@@ -47,8 +49,13 @@ enums! {
     SessionEvent, Renewed => Unspecified, [RenewalRefused, SignedOut];
     Outcome, LinkFailed => LinkFailed, [
         ScanUnfinished, Denied, HandoffNotBegun, HandoffStalled, HandoffFailed, HandoffSkipped, SignedOut,
-        RenewalRefused, RenewalStopped
+        RenewalRefused, RenewalStopped, Other
     ];
+    Step, Unknown => Unspecified,
+        [SignIn, Open, Scan, Answer, Approve, Link, HistoryStart, History, Connect, StayLinked, SignOut];
+    Severity, Notice => Unspecified, [Warning, Critical, Outage];
+    FaultState, Active => Unspecified, [Recovering, Ended];
+    SafeStep, Refresh => Refresh, [OtherBrowser, PrivateWindow, CheckClock, OtherNetwork];
     Cause, Unknown => Unknown,
         [LocalClock, LocalNetwork, LocalState, AppVersion, Platform, Region, Rollout, Account, Server];
 }
@@ -91,6 +98,44 @@ structs! {
     Anomaly as Anomaly {
         dimension, value, platform, reason, count, total, expected, window_seconds, first_seen_ms, last_seen_ms;
         outcome: encode_enum::<_, pb::Outcome>, decode_enum::<_, pb::Outcome>;
+        step: encode_enum::<_, pb::Step>, decode_enum::<_, pb::Step>;
+        severity: encode_enum::<_, pb::Severity>, decode_enum::<_, pb::Severity>;
+        labels: encode_labels, Labels;
+    }
+    Marker as Marker { wall_ms, subject, change; }
+    Difference as Difference { dimension, value, affected_percent, others_percent; }
+    Fault as Fault {
+        id, started_ms, detected_ms, last_seen_ms, last_loss_ms, ended_ms, cause, next_step, users, tickets,
+        window_seconds;
+        state: encode_enum::<_, pb::FaultState>, decode_enum::<_, pb::FaultState>;
+        severity: encode_enum::<_, pb::Severity>, decode_enum::<_, pb::Severity>;
+        symptoms: convert_all, convert_all;
+        differences: convert_all, convert_all;
+        user_hashes: encode_users, Users;
+    }
+    Loss as Loss {
+        reason, count, other_users, tickets, first_ms, last_ms;
+        user_hashes: encode_users, Users;
+        sources: encode_sources, Sources;
+    }
+    StepCount as StepCount {
+        succeeded, durations;
+        step: encode_enum::<_, pb::Step>, decode_enum::<_, pb::Step>;
+        losses: convert_all, convert_all;
+        reports: convert_all, convert_all;
+    }
+    UserGroup as UserGroup {
+        ;
+        labels: encode_labels, Labels;
+        steps: convert_all, convert_all;
+    }
+    StepTotal as StepTotal {
+        succeeded, lost;
+        step: encode_enum::<_, pb::Step>, decode_enum::<_, pb::Step>;
+    }
+    StepInterval as StepInterval {
+        age_seconds;
+        steps: convert_all, convert_all;
     }
     Segment as Segment {
         region, platform, app_version, policy_version, home_region, approver_platform, approver_app_version,
@@ -106,9 +151,16 @@ structs! {
         segments: convert_all, convert_all;
         sessions: convert_all, convert_all;
         expected_renewals: convert_all, convert_all;
+        groups: convert_all, convert_all;
+        label_totals: convert_all, convert_all;
     }
     Snapshot as Snapshot {
-        taken_at_ms, window_seconds, nodes_reporting, nodes_missing, sign_outs, unavailable_regions;
+        taken_at_ms, window_seconds, nodes_reporting, nodes_missing, sign_outs, unavailable_regions, counts_steps;
+        groups: convert_all, convert_all;
+        label_totals: convert_all, convert_all;
+        faults: convert_all, convert_all;
+        markers: convert_all, convert_all;
+        step_series: convert_all, convert_all;
         segments: convert_all, convert_all;
         approver_segments: convert_all, convert_all;
         series: convert_all, convert_all;
@@ -128,6 +180,7 @@ structs! {
         subject, message, is_partial, device;
         cause: encode_enum::<_, pb::Cause>, decode_enum::<_, pb::Cause>;
         advice: encode_advice, decode_advice;
+        steps: encode_steps, decode_steps;
         evidence: convert_all, convert_all;
         incidents: convert_all, convert_all;
     }
@@ -143,6 +196,22 @@ fn decode_enum<T: From<P>, P: TryFrom<i32> + Default>(value: i32) -> T {
 
 fn encode_sources(sources: Sources) -> BTreeMap<u32, u64> {
     sources.0
+}
+
+fn encode_labels(labels: Labels) -> String {
+    labels.0
+}
+
+fn encode_users(users: Users) -> Vec<u32> {
+    users.0
+}
+
+fn encode_steps(steps: Vec<SafeStep>) -> Vec<i32> {
+    steps.into_iter().map(encode_enum::<_, pb::SafeStep>).collect()
+}
+
+fn decode_steps(steps: Vec<i32>) -> Vec<SafeStep> {
+    steps.into_iter().filter_map(|step| pb::SafeStep::try_from(step).ok()).map(Into::into).collect()
 }
 
 fn encode_baseline(baseline: Baseline) -> Option<pb::Baseline> {

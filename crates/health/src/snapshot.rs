@@ -1,11 +1,14 @@
 //! Pairing health over one window. Its JSON form is a stable file format.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::faults::{Fault, Severity};
 use crate::outcome::Outcome;
 use crate::sources::Sources;
+use crate::steps::{Labels, Step, StepInterval, UserGroup, from_funnel};
 
 /// A step of linking a device.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -58,12 +61,41 @@ pub struct Snapshot {
     pub anomalies: Vec<Anomaly>,
     /// Oldest first.
     pub operator_actions: Vec<OperatorAction>,
+    /// Read them through [`Self::user_groups`].
+    pub groups: Vec<UserGroup>,
+    /// In history, whose `groups` have no details: the totals of each detail.
+    pub label_totals: Vec<UserGroup>,
+    /// False if `groups` is empty or derived from the segments, because no node counted steps.
+    pub counts_steps: bool,
+    /// Oldest first, as are the lists below.
+    pub faults: Vec<Fault>,
+    pub markers: Vec<Marker>,
+    /// The intervals of `series` in which a step was attempted.
+    pub step_series: Vec<StepInterval>,
 }
 
 impl Snapshot {
     /// The segments with every dimension that the snapshot has.
     pub fn finest_segments(&self) -> &[Segment] {
         if self.approver_segments.is_empty() { &self.segments } else { &self.approver_segments }
+    }
+
+    /// Moves its end, and the times of its losses, to a clock that shows `now_ms` at that end.
+    #[must_use]
+    pub fn on_clock(mut self, now_ms: u64) -> Self {
+        let losses = self.groups.iter_mut().flat_map(|group| &mut group.steps).flat_map(|count| count.losses_mut());
+        for at_ms in losses.flat_map(|loss| [&mut loss.first_ms, &mut loss.last_ms]).filter(|at_ms| **at_ms > 0) {
+            *at_ms = now_ms.saturating_sub(self.taken_at_ms.saturating_sub(*at_ms));
+        }
+        Self { taken_at_ms: now_ms, ..self }
+    }
+
+    /// Successes and losses at each step, by every dimension.
+    pub fn user_groups(&self) -> Cow<'_, [UserGroup]> {
+        match self.counts_steps || !self.groups.is_empty() {
+            true => Cow::Borrowed(&self.groups),
+            false => Cow::Owned(from_funnel(self.finest_segments(), &self.sessions)),
+        }
     }
 }
 
@@ -77,6 +109,8 @@ pub struct Baseline {
     pub sessions: Vec<SessionCount>,
     /// For the last 15 minutes.
     pub expected_renewals: Vec<SessionCount>,
+    pub groups: Vec<UserGroup>,
+    pub label_totals: Vec<UserGroup>,
 }
 
 impl Baseline {
@@ -202,13 +236,35 @@ pub struct Anomaly {
     /// The most frequent one.
     pub reason: String,
     pub count: u64,
-    /// 0 for sign-outs and refused renewals, which are not a share of anything.
+    /// 0 for sign-outs, which are not a share of anything.
     pub total: u64,
     /// The count that would be usual.
     pub expected: u64,
     pub window_seconds: u32,
     pub first_seen_ms: u64,
     pub last_seen_ms: u64,
+    pub step: Step,
+    pub severity: Severity,
+    /// All labels that define the group.
+    pub labels: Labels,
+}
+
+/// A deployment or a restart.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Marker {
+    pub wall_ms: u64,
+    /// `node NAME` or `gateway NAME`.
+    pub subject: String,
+    /// What the subject did, such as `started with release 1.2.0`.
+    pub change: String,
+}
+
+impl Marker {
+    pub fn new(wall_ms: u64, subject: String, change: String) -> Self {
+        Self { wall_ms, subject, change }
+    }
 }
 
 /// Identical calls of an operator within a minute.

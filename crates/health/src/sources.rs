@@ -24,6 +24,10 @@ pub fn address(hash: u64) -> u32 {
     hash as u32 | 1
 }
 
+pub(crate) fn is_address(source: u32) -> bool {
+    source % 2 == 1
+}
+
 impl Sources {
     /// One event that has all of `sources`.
     pub fn of(sources: &[u32]) -> Self {
@@ -41,8 +45,8 @@ impl Sources {
     pub fn add(&mut self, other: &Self) {
         self.add_unbounded(other);
         if self.0.len() > SOURCES_MAX {
-            self.bound(|source| source % 2 == 0);
-            self.bound(|source| source % 2 == 1);
+            self.bound(|source| !is_address(source));
+            self.bound(is_address);
         }
     }
 
@@ -73,9 +77,14 @@ const EXEMPT_LINKS_MIN: u64 = 5;
 pub fn to_set_aside<'a>(events: impl Iterator<Item = &'a Sources>, links: u64, link_sources: &Sources) -> Option<u32> {
     let mut all = Sources::default();
     events.for_each(|sources| all.add_unbounded(sources));
-    let is_exempt = |source: u32| link_sources.count(Some(source)) >= links.div_ceil(2).max(EXEMPT_LINKS_MIN);
+    let is_exempt = |source: u32| is_shared(source, links, link_sources);
     let suspects = all.0.into_iter().filter(|(source, count)| *count >= DOMINANT_MIN && !is_exempt(*source));
     suspects.max_by_key(|(_, count)| *count).map(|(source, _)| source)
+}
+
+/// Whether a source has so many of the `links` that it stands for many users.
+pub(crate) fn is_shared(source: u32, links: u64, link_sources: &Sources) -> bool {
+    link_sources.count(Some(source)) >= links.div_ceil(2).max(EXEMPT_LINKS_MIN)
 }
 
 #[cfg(test)]

@@ -1,28 +1,22 @@
 //! The public summary of a snapshot, in plain language.
 //!
-//! **Invariant:** the message has no text that a client supplied. It names only regions and common platforms.
+//! **Invariant:** the message has no text that a client supplied. It names only regions and common platforms. It
+//! has no figures either, so it changes only when the records of faults do.
 
 use std::collections::BTreeSet;
 
-use crate::analysis::{Analysis, poisson_gain};
-use crate::anomalies::detect;
-use crate::limits::WINDOW_SECONDS_DEFAULT;
-use crate::outcome::Outcome;
+use crate::analysis::Analysis;
+use crate::anomalies::find;
+use crate::faults::{self, Fault, FaultState, Severity};
+use crate::outcome::{Outcome, sum};
 use crate::recorder::{OTHER, UNKNOWN, common_platform};
 use crate::snapshot::{Anomaly, Snapshot};
+use crate::steps::{Journey, Step};
 
-/// Attempts below which a failure rate says nothing.
+/// Attempts below which the absence of a fault says nothing.
 pub const ATTEMPTS_MIN: u64 = 10;
-/// Failures below which the service counts as working, whatever the rate.
-const FAILURES_MIN: u64 = 3;
-const DEGRADED_RATE: f64 = 0.05;
-/// The log-likelihood with which that rate must stand out from half of it.
-const DEGRADED_GAIN_MIN: f64 = 4.5;
-const OUTAGE_RATE: f64 = 0.5;
-/// Attempts with which a window is long enough for the failure rate. With fewer, the summary looks further back.
-const ENOUGH_ATTEMPTS: u64 = 100;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Condition {
     /// There were too few attempts to tell.
     Unknown,
@@ -35,58 +29,51 @@ pub enum Condition {
 pub struct Summary {
     pub condition: Condition,
     pub message: String,
+    pub linking: Condition,
+    pub history: Condition,
+    pub sessions: Condition,
 }
 
 /// Describes a snapshot of a cluster that has `regions` regions.
 pub fn summarize(snapshot: &Snapshot, regions: usize) -> Summary {
     let windows = [&Analysis::new(snapshot.clone())];
-    summarize_recent(&windows, &detect(&windows), regions)
+    let mut records = snapshot.faults.clone();
+    faults::update(&mut records, &find(&windows), snapshot.taken_at_ms);
+    summarize_faults(&windows, &records, regions)
 }
 
-/// Describes a cluster that has `regions` regions, from its recent `windows`, shortest first, and their `anomalies`.
+/// Like [`summarize_faults`], with each anomaly as a fault of its own.
 pub fn summarize_recent(windows: &[&Analysis], anomalies: &[Anomaly], regions: usize) -> Summary {
+    let fault = |it: &Anomaly| Fault { severity: it.severity, symptoms: vec![it.clone()], ..Fault::default() };
+    summarize_faults(windows, &anomalies.iter().map(fault).collect::<Vec<_>>(), regions)
+}
+
+/// Describes a cluster that has `regions` regions, from its recent `windows`, shortest first, and its `faults`.
+pub fn summarize_faults(windows: &[&Analysis], faults: &[Fault], regions: usize) -> Summary {
     let empty = Analysis::default();
     let snapshot = &windows.first().copied().unwrap_or(&empty).snapshot;
-    let tally = |window: &Analysis| window.model(Outcome::LinkFailed).sample.tally(|_| true);
-    let is_enough = |window: &&&Analysis| {
-        window.snapshot.window_seconds >= WINDOW_SECONDS_DEFAULT || tally(window).shown().1 >= ENOUGH_ATTEMPTS
-    };
-    let window = windows.iter().find(is_enough).or(windows.last()).copied().unwrap_or(&empty);
-    let counted = tally(window);
-    let (failed, attempts) = tally(window).shown();
-    let rate = failed as f64 / attempts.max(1) as f64;
-    let is_sampled = attempts >= ATTEMPTS_MIN && failed >= FAILURES_MIN;
-    let is_outage = is_sampled && rate >= OUTAGE_RATE;
-    // Once the usual rates are known, only an anomaly counts.
-    let is_high = !window.model(Outcome::LinkFailed).knows_usual
-        && counted.rate() >= DEGRADED_RATE
-        && poisson_gain(counted.failures, counted.attempts * DEGRADED_RATE / 2.0) >= DEGRADED_GAIN_MIN;
-    // Sessions also stop renewing when an office closes.
-    let anomalies: Vec<_> = anomalies.iter().filter(|it| it.outcome != Outcome::RenewalStopped).collect();
-    let is_failing =
-        is_outage || (is_sampled && is_high) || anomalies.iter().any(|it| it.outcome == Outcome::LinkFailed);
+    let longest = windows.last().copied().unwrap_or(&empty);
+    let faults: Vec<_> = faults.iter().filter(|fault| fault.is_open() && fault.severity > Severity::Notice).collect();
     let unavailable = &snapshot.unavailable_regions;
-    let mut sentences = Vec::new();
-    let is_impaired = is_failing || !anomalies.is_empty() || !unavailable.is_empty();
-    let condition = if is_outage || unavailable.len() >= regions.max(1) {
-        Condition::Outage
-    } else if is_impaired || !snapshot.incidents.is_empty() {
-        Condition::Degraded
-    } else if attempts < ATTEMPTS_MIN {
-        Condition::Unknown
-    } else {
-        Condition::Operational
+    let of_regions = match unavailable.len() {
+        0 => Condition::Unknown,
+        count if count < regions => Condition::Degraded,
+        _ => Condition::Outage,
     };
-    if is_failing {
-        let share = if is_outage { "Most" } else { "Some" };
-        let percent = (100.0 * rate).round().max(1.0);
-        sentences.push(format!("{share} attempts to link a device are failing (about {percent}%)."));
-    } else if !is_impaired && attempts < ATTEMPTS_MIN {
+    let linking = component(longest, &faults, &[Step::Link], &[Step::Open, Step::Scan, Step::Answer, Step::Approve])
+        .max(of_regions);
+    let history = component(longest, &faults, &[Step::History], &[Step::HistoryStart]);
+    let sessions = component(longest, &faults, &[Step::Connect, Step::SignIn], &[Step::StayLinked, Step::SignOut]);
+    let is_impaired = !faults.is_empty() || !unavailable.is_empty();
+    let condition =
+        if is_impaired || !snapshot.incidents.is_empty() { linking.max(Condition::Degraded) } else { linking };
+    let causes = faults.iter().filter_map(|fault| fault.symptoms.iter().find(|it| it.severity > Severity::Notice));
+    let mut sentences = symptoms(&causes.collect::<Vec<_>>(), linking);
+    if !is_impaired && linking == Condition::Unknown {
         sentences.push("There have been too few recent attempts to tell how well linking a device works.".into());
     } else if !is_impaired {
         sentences.push("Linking a device is working normally.".into());
     }
-    sentences.extend(symptoms(&anomalies));
     if !unavailable.is_empty() {
         let names: Vec<_> = unavailable.iter().map(String::as_str).collect();
         sentences.push(format!("Linking is partly or fully unavailable in {}.", list("region", &names)));
@@ -94,23 +81,41 @@ pub fn summarize_recent(windows: &[&Analysis], anomalies: &[Anomaly], regions: u
     if !snapshot.incidents.is_empty() {
         sentences.push("The operator has declared an incident.".into());
     }
-    if anomalies.iter().any(|anomaly| anomaly.outcome == Outcome::SignedOut) {
+    if sessions >= Condition::Degraded {
         sentences.push("Do not sign out of a device that still works.".into());
     } else if matches!(condition, Condition::Degraded | Condition::Outage) {
         sentences.push("Devices that are already linked stay signed in; do not sign out of them.".into());
     }
-    if !snapshot.nodes_missing.is_empty() {
+    // A node that stalls comes and goes, which must not change the description of a fault.
+    if !snapshot.nodes_missing.is_empty() && faults.is_empty() {
         let missing = snapshot.nodes_missing.len();
         let reporting = snapshot.nodes_reporting.len();
         sentences.push(format!("{missing} of {} servers did not report, so this is incomplete.", missing + reporting));
     }
-    Summary { condition, message: sentences.join(" ") }
+    Summary { condition, message: sentences.join(" "), linking, history, sessions }
+}
+
+/// The condition of some steps. Only successes at the `last` ones show that they work.
+fn component(window: &Analysis, faults: &[&Fault], last: &[Step], others: &[Step]) -> Condition {
+    let symptoms = faults.iter().flat_map(|fault| fault.symptoms.iter().map(|symptom| (fault.state, symptom)));
+    let own = symptoms
+        .filter(|(_, it)| it.severity > Severity::Notice && (last.contains(&it.step) || others.contains(&it.step)));
+    let conditions = own.map(|(state, symptom)| match (state, symptom.severity) {
+        (FaultState::Active, Severity::Outage) => Condition::Outage,
+        _ => Condition::Degraded,
+    });
+    let successes = sum(last.iter().flat_map(|step| window.rows(*step)).map(|(_, count)| count.succeeded));
+    conditions.max().unwrap_or(if successes < ATTEMPTS_MIN { Condition::Unknown } else { Condition::Operational })
 }
 
 /// What users see, and where.
-fn symptoms(anomalies: &[&Anomaly]) -> Vec<String> {
-    let symptoms: BTreeSet<_> = anomalies.iter().filter_map(|anomaly| symptom(anomaly.outcome)).collect();
+fn symptoms(anomalies: &[&Anomaly], linking: Condition) -> Vec<String> {
+    let symptoms: BTreeSet<_> = anomalies.iter().map(|anomaly| symptom(anomaly, linking)).collect();
     let mut sentences: Vec<_> = symptoms.into_iter().map(str::to_owned).collect();
+    // With several faults, users could not tell which group has which.
+    if anomalies.len() > 1 {
+        return sentences;
+    }
     let values = |dimensions: [&str; 2], name: fn(&str) -> &str| {
         let affected = anomalies.iter().filter(|anomaly| dimensions.contains(&anomaly.dimension.as_str()));
         let names = affected.map(|anomaly| name(&anomaly.value)).filter(|name| ![OTHER, UNKNOWN, ""].contains(name));
@@ -131,14 +136,22 @@ fn symptoms(anomalies: &[&Anomaly]) -> Vec<String> {
     sentences
 }
 
-fn symptom(outcome: Outcome) -> Option<&'static str> {
-    Some(match outcome {
-        Outcome::LinkFailed | Outcome::RenewalStopped => return None,
-        Outcome::ScanUnfinished | Outcome::Denied => "Unusually many scanned codes do not end in a link.",
-        Outcome::SignedOut => "Unusually many devices are being signed out.",
-        Outcome::RenewalRefused => "Some devices cannot renew their sessions.",
-        _ => "Some newly linked devices are not getting their history.",
-    })
+fn symptom(anomaly: &Anomaly, linking: Condition) -> &'static str {
+    let is_slow = anomaly.reason == crate::analysis::measure::SLOW;
+    match anomaly.step {
+        Step::HistoryStart | Step::History => "Some newly linked devices are not getting their history in time.",
+        step if is_slow && Journey::of(step) == Journey::Linking => "Linking a device is slower than usual.",
+        _ if is_slow => "Signing in and connecting are slower than usual.",
+        Step::SignIn => "Some users cannot sign in.",
+        Step::Connect | Step::Unknown => "Some devices cannot connect or renew their sessions.",
+        Step::StayLinked => "Some devices have to be linked again and again.",
+        Step::SignOut => "Unusually many devices are being signed out.",
+        _ if matches!(anomaly.outcome, Outcome::ScanUnfinished | Outcome::Denied) => {
+            "Unusually many scanned codes do not end in a link."
+        }
+        _ if linking == Condition::Outage => "Most attempts to link a device are failing.",
+        _ => "Some attempts to link a device are failing.",
+    }
 }
 
 /// `the region eu`, or `the regions ap, eu and us`.
@@ -165,7 +178,12 @@ mod tests {
             failures: vec![ReasonCount::new(Stage::Open, "OVERLOADED", count)],
             ..Segment::default()
         });
-        Snapshot { segments: segments.collect(), nodes_reporting: vec!["a".into(), "b".into()], ..Snapshot::default() }
+        Snapshot {
+            segments: segments.collect(),
+            window_seconds: 300,
+            nodes_reporting: vec!["a".into(), "b".into()],
+            ..Snapshot::default()
+        }
     }
 
     #[track_caller]
@@ -182,8 +200,8 @@ mod tests {
         check(&snapshot(&[("eu", "web", 2, 7)]), Condition::Unknown, &["too few"]);
         check(&snapshot(&[("eu", "web", 10, 2)]), Condition::Operational, &["working normally"]);
         check(&snapshot(&[("eu", "web", 990, 10)]), Condition::Operational, &["working normally"]);
-        check(&snapshot(&[("eu", "web", 90, 10)]), Condition::Degraded, &["Some attempts", "10%", "stay signed in"]);
-        check(&snapshot(&[("eu", "web", 20, 80)]), Condition::Outage, &["Most attempts", "80%"]);
+        check(&snapshot(&[("eu", "web", 85, 15)]), Condition::Degraded, &["Some attempts", "stay signed in"]);
+        check(&snapshot(&[("eu", "web", 20, 80)]), Condition::Outage, &["Most attempts"]);
         check(&snapshot(&[("eu", "web", u64::MAX, u64::MAX), ("us", "ios", 5, 5)]), Condition::Outage, &[]);
     }
 
@@ -191,7 +209,13 @@ mod tests {
     fn a_fault_that_is_too_small_to_be_named_is_still_reported() {
         let stalls = |platform: &str, count| {
             let failures = vec![ReasonCount::new(Stage::History, "NO_PROGRESS", count)];
-            Segment { platform: platform.into(), linked: 20, history_begun: 20, failures, ..Segment::default() }
+            Segment {
+                platform: platform.into(),
+                linked: 20,
+                history_complete: 20 - count,
+                failures,
+                ..Segment::default()
+            }
         };
         let unfinished = vec![ReasonCount::new(Stage::Approve, "TICKET_EXPIRED", 30)];
         let half_approved = Segment { linked: 30, scans_due: 60, unfinished, ..Segment::default() };
@@ -206,7 +230,8 @@ mod tests {
     fn names_regions_and_common_platforms_only() {
         let small_region = snapshot(&[("eu", "web", 5_000, 0), ("us", "web", 10, 10)]);
         check(&small_region, Condition::Degraded, &["in the region us."]);
-        let platforms = snapshot(&[("eu", "ios", 500, 0), ("eu", "WEB", 10, 10), ("eu", "evil", 0, 30)]);
+        let platforms = snapshot(&[("eu", "ios", 500, 0), ("eu", "WEB", 10, 10)]);
+        check(&snapshot(&[("eu", "ios", 500, 0), ("eu", "evil", 0, 30)]), Condition::Degraded, &["Some attempts"]);
         check(&platforms, Condition::Degraded, &["on the platform web."]);
     }
 

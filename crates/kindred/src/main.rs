@@ -15,6 +15,7 @@ mod health_files;
 mod kubernetes_zone;
 mod peer_cache;
 mod phone;
+mod probe;
 mod probes;
 mod progress;
 #[cfg(test)]
@@ -107,6 +108,14 @@ enum Command {
     /// Other gateways can use it too. On SIGTERM or SIGINT, it turns unready, lets checks finish and writes the state
     /// file. SIGHUP reloads the certificates.
     Edge(sidecar::Args),
+    /// Check from outside that users can sign in, link, get their history, call and unlink.
+    ///
+    /// It calls the public gateway as a phone and a browser do, and names the step that failed. Without --interval, it
+    /// runs one round and exits with 0 if every step passed, or else with 1.
+    ///
+    /// JSON output is one line per round, with `ok`, `started_at_ms`, `steps` and `failure`. Each step has `step`, `ok`
+    /// and `duration_ms`. `failure` is null, or has `step`, `reason`, `cause` and `advice`.
+    Probe(Box<probe::Args>),
     /// Administer accounts, keys, nodes, shards and regions.
     Ctl(ctl::Args),
     /// Benchmark a local cluster; `compare` adds other systems.
@@ -171,6 +180,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Token(args) => runtime(1)?.block_on(token::run(args)),
         Command::Gateway(args) => runtime(0)?.block_on(gateway::run(*args)),
         Command::Edge(args) => runtime(0)?.block_on(sidecar::run(args)),
+        Command::Probe(args) => runtime(1)?.block_on(probe::run(*args)),
         Command::Ctl(args) => runtime(1)?.block_on(ctl::run(args)),
         Command::Bench(args) => tools::exec("bench", &args.arguments),
         Command::Sim(args) => tools::exec("sim", &args.arguments),

@@ -21,6 +21,8 @@ pub mod coalesce;
 pub mod codec;
 pub mod convert;
 pub mod expected;
+pub mod gateways;
+pub mod labels;
 pub mod methods;
 pub mod metrics;
 pub mod net;

@@ -143,6 +143,10 @@ pub trait Net: Send + Sync + 'static {
     fn unready_reason(&self) -> Option<String> {
         None
     }
+    /// When this process's certificate expires; `None` if it has none.
+    fn certificate_expiry(&self) -> Option<crate::tls::Expiry> {
+        None
+    }
     /// Binds to `address`.
     fn listen(&self, address: String) -> BoxFuture<'static, io::Result<Box<dyn Listener>>>;
 }

@@ -155,8 +155,8 @@ tls:
     perPod: false
 
 caBundle:
-  # -- A ConfigMap with the private CAs of your identity provider or S3 server, in PEM. The public gateway, backups and
-  # restores trust them besides the public CAs. The gateway reads them only when it starts.
+  # -- A ConfigMap with the private CAs of your identity provider, S3 server or public URL, in PEM. The public gateway,
+  # the probe, backups and restores trust them besides the public CAs. The gateway reads them only when it starts.
   configMap: ""
   # -- The entry of `caBundle.configMap` that has the CAs.
   key: ca.crt
@@ -208,6 +208,8 @@ gateway:
   trustedProxies: []
   # -- Refuses a session token that comes without a DPoP proof, so that a copied token is useless at the gateway.
   requireDpop: false
+  # -- Serves a public status page for your users. See docs/how-to/run-the-public-gateway.md.
+  statusPage: false
   # -- The header in which a proxy names the client's place, such as `Ghent, Belgium`. It needs
   # `gateway.trustedProxies`.
   locationHeader: ""
@@ -283,6 +285,51 @@ gateway:
   # -- Labels that a machine must have to run a gateway or the sidecar example.
   nodeSelector: {}
   # -- Taints that the gateway and the sidecar example tolerate.
+  tolerations: []
+
+probe:
+  # -- Runs `kindred probe` as the Deployment `NAME-probe`. It needs `probe.existingSecret`. See
+  # docs/how-to/monitor.md#probe-from-outside.
+  enabled: false
+  # -- The gateway's public URL, which the pod must be able to reach. Empty means the first of `gateway.publicUrl`.
+  url: ""
+  # -- The origin of your web app, such as `https://app.example.com`. It is required, and not taken from
+  # `gateway.allowOrigins`, so that the probe notices a mistake there.
+  origin: ""
+  # -- The test user's account id. The probe registers it if it is unused, so never name a person.
+  account: kindred-probe
+  # -- A Secret that you create and keep. Its entry `key` has at least 32 random characters. Depending on
+  # `probe.login`, it also has the entry `token` or `client-secret`, which you can replace while the probe runs.
+  existingSecret: kindred-probe
+  # -- The test login: `oauth` for client credentials, `token` for a JWT in the Secret, or `none`. Use `none` with open
+  # registration, or with a login flag in `probe.extraArgs`.
+  login: none
+  oauth:
+    # -- The https URL of your identity provider's token endpoint.
+    tokenUrl: ""
+    # -- The OAuth client's id.
+    clientId: ""
+    # -- More parameters of the token request, such as `{audience: kindred}`.
+    params: {}
+  # -- A URL of your own API, which must answer a GET with the new session's token with a status of 2xx.
+  apiUrl: ""
+  # -- How often a round starts, up to `5m`. A longer interval delays the alert by the difference.
+  interval: 30s
+  # -- The time limit of a round, up to `60s`.
+  timeout: 15s
+  # -- More flags of `kindred probe`. See docs/reference/cli.md.
+  extraArgs: []
+  # -- More volumes for the probe's pod, such as a projected token.
+  extraVolumes: []
+  # -- Where the probe mounts `probe.extraVolumes`.
+  extraVolumeMounts: []
+  # -- CPU and memory of the probe.
+  resources:
+    requests: {cpu: 10m, memory: 32Mi}
+    limits: {memory: 256Mi}
+  # -- Labels that a machine must have to run the probe.
+  nodeSelector: {}
+  # -- Taints that the probe tolerates.
   tolerations: []
 
 backend:
@@ -374,8 +421,8 @@ restore:
   afterIncarnation: 0
 
 networkPolicy:
-  # -- Limits the incoming connections of nodes and gateways. The public keys (port 7403) and the public gateway (7480)
-  # stay open to all. The profiles `one-region` and `several-regions` enable it.
+  # -- Limits the incoming connections of nodes, gateways and the probe. The public keys (port 7403) and the public
+  # gateway (7480) stay open to all. The profiles `one-region` and `several-regions` enable it.
   enabled: false
   # -- More NetworkPolicy peers that may call the nodes' gRPC API on port 7400. This release's pods always may, as may
   # the namespace's pods with the label `kindred/client=true`.
@@ -386,7 +433,7 @@ networkPolicy:
   # -- More peers that may reach the nodes' peer port 7401, such as the pod networks of other regions. The namespace's
   # nodes always may.
   nodesFrom: []
-  # -- The peers that may scrape metrics, on port 7402 of nodes and 7481 of gateways.
+  # -- The peers that may scrape metrics, on port 7402 of nodes and 7481 of gateways and the probe.
   metricsFrom:
     - namespaceSelector:
         matchLabels: {kubernetes.io/metadata.name: monitoring}

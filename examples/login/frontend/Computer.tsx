@@ -3,7 +3,7 @@
 import '@kindred/sdk/element';
 import type { Client } from '@kindred/sdk/element';
 import { useState } from 'preact/hooks';
-import { Home } from './Home.js';
+import { Home, LogOut } from './Home.js';
 import { Card, Form, type Props } from './ui.js';
 
 declare module 'preact' {
@@ -20,7 +20,7 @@ export function Computer({ kindred, act }: Props) {
   if (!session) return <Link kindred={kindred} />;
   return (
     <Home key={session.id} kindred={kindred} act={act}>
-      <button onClick={() => act(() => kindred.signOut())}>Log out</button>
+      <LogOut kindred={kindred} act={act} />
     </Home>
   );
 }

@@ -33,6 +33,16 @@ export function Home({
   );
 }
 
+/** A device that logs out during an outage may be unable to link again. */
+export function LogOut({ kindred, act }: Props) {
+  const logOut = async () => {
+    const warning = await kindred.signOutWarning().catch(() => undefined);
+    if (warning && !confirm(`${warning.message} Log out anyway?`)) return;
+    await kindred.signOut({ confirmIncident: warning?.status.incidents[0]?.id });
+  };
+  return <button onClick={() => act(logOut)}>Log out</button>;
+}
+
 async function callApi(kindred: Kindred, path: string, body?: object): Promise<object> {
   const post = body && { method: 'POST', headers: { 'Content-Type': 'application/json' }, body: JSON.stringify(body) };
   const response = await kindred.fetch(new URL(path, location.href), post); // Adds the token and a DPoP proof.

@@ -6,7 +6,8 @@ import { useEffect, useState } from 'preact/hooks';
 import type { Notice } from '../backend/inbox.js';
 import { Card } from './ui.js';
 
-const RECONNECT_MS = 2_000;
+const RECONNECT_MS_MIN = 1_000;
+const RECONNECT_MS_MAX = 10_000;
 const NEXT_STEPS = 'It may have linked more devices. If in doubt, change your password, which signs out all of them.';
 const OUTCOMES = {
   ended: `That device is no longer linked. ${NEXT_STEPS}`,
@@ -15,7 +16,7 @@ const OUTCOMES = {
 
 export function Notices({ kindred }: { kindred: Kindred }) {
   const [notices, setNotices] = useState<Notice[]>();
-  const [attempt, setAttempt] = useState(0);
+  const [attempt, setAttempt] = useState({ delayMs: RECONNECT_MS_MIN });
   const [outcomes, setOutcomes] = useState<Record<string, string>>({});
   // A new companion may not unlink others, so only the phone offers it. Unlinking a device that is gone succeeds.
   const canUnlink = kindred.state.session?.role === 'primary';
@@ -30,9 +31,12 @@ export function Notices({ kindred }: { kindred: Kindred }) {
 
   // This card is shown for as long as the session lives, and the backend closes the socket when the session ends.
   useEffect(() => {
+    const startedAt = Date.now();
     const reconnect = () => {
       setNotices(undefined);
-      setTimeout(() => setAttempt(attempt + 1), RECONNECT_MS);
+      // Only a socket that has lasted resets the backoff. The jitter keeps devices from returning together.
+      const delayMs = Date.now() - startedAt > RECONNECT_MS_MAX ? RECONNECT_MS_MIN : attempt.delayMs;
+      setTimeout(() => setAttempt({ delayMs: Math.min(2 * delayMs, RECONNECT_MS_MAX) }), delayMs * (1 + Math.random()));
     };
     openWebSocket(kindred, '/notices').then((socket) => {
       socket.onmessage = ({ data }: MessageEvent<string>) => setNotices(JSON.parse(data) as Notice[]);

@@ -3,7 +3,7 @@
 import type { ScannedRequest } from '@kindred/sdk';
 import { useState } from 'preact/hooks';
 import type { Config } from './config.js';
-import { Home } from './Home.js';
+import { Home, LogOut } from './Home.js';
 import { startLogin } from './login.js';
 import { Card, Form, type Props } from './ui.js';
 
@@ -37,7 +37,7 @@ export function Phone({ kindred, act, config, isLoggingIn }: Props & { config: C
     confirm('Delete the account and sign out all devices?') && act(() => kindred.deleteAccount());
   return (
     <Home key={session.id} kindred={kindred} act={act} first={<LinkDevice kindred={kindred} act={act} />}>
-      <button onClick={() => act(() => kindred.signOut())}>Log out</button>
+      <LogOut kindred={kindred} act={act} />
       <button onClick={() => act(() => kindred.reset().then(() => location.reload()))}>Simulate a reinstall</button>
       <button class="danger" onClick={deleteAccount}>
         Delete the account
@@ -50,7 +50,7 @@ export function Phone({ kindred, act, config, isLoggingIn }: Props & { config: C
 const inert = (text: string) => <bdi>{text.replace(/[\p{Cc}\p{Zl}\p{Zp}\p{Bidi_Control}]/gu, '\uFFFD')}</bdi>;
 
 /** A mismatch is a reason to warn. A match proves nothing, so the general warning always shows. */
-function Request({ request: { device, number, context } }: { request: ScannedRequest }) {
+function Request({ request: { device, number, context, duringIncident } }: { request: ScannedRequest }) {
   const { origin, place, approverPlace, sameNetwork } = context ?? {};
   // Mobile data often puts a phone in another city, so only the countries are compared.
   const [there, here] = [place, approverPlace].map((words) => words?.split(', ').at(-1));
@@ -63,6 +63,12 @@ function Request({ request: { device, number, context } }: { request: ScannedReq
       {mismatches.length > 0 && (
         <p class="danger" role="alert">
           <strong>This may be someone else’s device. {mismatches.join(' ')}</strong>
+        </p>
+      )}
+      {duringIncident && (
+        <p class="danger" role="alert">
+          <strong>The service has an incident, so beware of fake codes.</strong> Scammers offer codes that “restore” an
+          account. Approve only a device that is in front of you.
         </p>
       )}
       <p>

@@ -17,7 +17,7 @@ def notice_for(event: Event) -> str | None:
 from dataclasses import dataclass
 from datetime import datetime
 
-from .fields import Object, field, optional
+from .fields import Object, field, items, optional
 
 
 @dataclass(frozen=True)
@@ -218,6 +218,52 @@ class HandoffStalled(AccountEvent):
     """The silent side, either "source" or "companion"."""
 
 
+@dataclass(frozen=True)
+class FaultEvent(Event):
+    """The base of the events about a fault. Only a webhook endpoint with "fault.*" in its `types` gets them."""
+
+    fault: str
+    """The same in all events of the fault. Use it as the key of an alert."""
+    sequence: int
+    """Rises with each event of the fault. Ignore an event if you have handled a later one."""
+    state: str
+    """One of "active", "recovering" and "ended"."""
+    severity: str
+    """The highest that it has had: "notice", "warning", "critical" or "outage". The last two should page someone."""
+    cause: str
+    """What is wrong and for whom, in English. It has text that clients chose, so escape it for display."""
+    next_step: str
+    """What the operator should do, in English. Escape it too."""
+    users: int
+    """An estimate of the affected users."""
+    tickets: list[str]
+    """The ids of a few affected tickets."""
+    started_ms: int
+    """When the first users were affected, in ms since the Unix epoch."""
+    detected_ms: int
+    """When Kindred detected the fault, in ms since the Unix epoch."""
+
+
+@dataclass(frozen=True)
+class FaultStarted(FaultEvent):
+    """Kindred has detected a fault ("fault.started")."""
+
+
+@dataclass(frozen=True)
+class FaultUpdated(FaultEvent):
+    """A fault's cause, severity or state has changed ("fault.updated")."""
+
+
+@dataclass(frozen=True)
+class FaultEnded(FaultEvent):
+    """A fault is over, or its record is lost ("fault.ended")."""
+
+    ended_ms: int
+    """When the fault ended, in ms since the Unix epoch."""
+    record_lost: bool
+    """Whether it has ended because no node has its record any more. Users may then still be affected."""
+
+
 def parse_event(source: Object) -> Event:
     """@private Raises ValueError if an event of a known type lacks a field."""
     kind, data = field(source, "type", str), field(source, "data", dict)
@@ -258,6 +304,12 @@ def parse_event(source: Object) -> Event:
             return LinkRequested(*event, *account(), _device(data), text("location"))
         case "handoff.stalled":
             return HandoffStalled(*event, *account(), text("session_id"), text("side"))
+        case "fault.started":
+            return FaultStarted(*(event + _fault(data)))
+        case "fault.updated":
+            return FaultUpdated(*(event + _fault(data)))
+        case "fault.ended":
+            return FaultEnded(*(event + _fault(data)), field(data, "ended_ms", int), field(data, "record_lost", bool))
         case "events.gap":
             return Gap(*event, text("reason"))
         case _:
@@ -279,3 +331,18 @@ def _session(data: Object) -> EventSession:
 def _actor(data: Object) -> Actor:
     actor = field(data, "actor", dict)
     return Actor(field(actor, "type", str), *(optional(actor, name, str) for name in ("id", "name", "reason")))
+
+
+def _fault(data: Object) -> tuple[str, int, str, str, str, str, int, list[str], int, int]:
+    return (
+        field(data, "fault", str),
+        field(data, "sequence", int),
+        field(data, "state", str),
+        field(data, "severity", str),
+        field(data, "cause", str),
+        field(data, "next_step", str),
+        field(data, "users", int),
+        items(data, "tickets", str),
+        field(data, "started_ms", int),
+        field(data, "detected_ms", int),
+    )

@@ -3,7 +3,7 @@ import type { Context } from '../context.js';
 import { enroll } from '../enrollment/common.js';
 import { cancelPairing, link } from '../enrollment/link.js';
 import { invalid, KindredError } from '../errors.js';
-import type { DiagnoseOptions, Diagnosis, Symptom } from '../status/types.js';
+import type { DiagnoseOptions, Diagnosis, ServiceStatus, Symptom } from '../status/types.js';
 import { NEW_RECORD } from '../storage/record.js';
 import type { CallOptions, Events, LinkOptions, Session, State } from '../types.js';
 import { isSame, toSession, toState } from './state.js';
@@ -62,6 +62,12 @@ export class Client {
       last = value;
       if (value !== undefined && (event === 'change' || !isSame(before, value))) listener(value);
     });
+  }
+
+  /** Asks how well the service works for everyone, and for the open incidents. Makes one attempt. */
+  status(options?: CallOptions): Promise<ServiceStatus> {
+    const ctx = this.#ctx;
+    return ctx.run(options, (signal) => ctx.parts.status(ctx, signal));
   }
 
   /**

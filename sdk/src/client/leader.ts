@@ -4,7 +4,7 @@ import { firstOf } from '../concurrency/abort.js';
 import { share } from '../concurrency/share.js';
 import type { Context, LiveState, Publish } from '../context.js';
 import { KindredError, messageOf, toFailure } from '../errors.js';
-import { BACKOFF_MAX_MS } from '../limits.js';
+import { BACKOFF_MAX_MS, REFUSAL_PAUSE_MS_MAX, REFUSAL_STEP_MS } from '../limits.js';
 import { Backoff } from '../rpc/backoff.js';
 import type { CallObserver } from '../rpc/gateway.js';
 import { type Phase, phaseId } from '../storage/record.js';
@@ -37,9 +37,10 @@ async function keepRunning(ctx: Context, work: PhaseWork, publish: Publish, sign
     onRetry: (error, retryAt) => publish({ connection: 'reconnecting', retrying: { ...toFailure(error), retryAt } }),
   };
   const backoff = new Backoff();
+  let refusals = 0;
   for (;;) {
     const startedMs = performance.now();
-    let retryAfterMs: number | undefined;
+    let retryAfterMs = 0;
     try {
       await work(ctx.store.record.value.phase, publish, observer, signal);
     } catch (thrown) {
@@ -47,9 +48,14 @@ async function keepRunning(ctx: Context, work: PhaseWork, publish: Publish, sign
       const error = thrown instanceof KindredError ? thrown : new KindredError('UNSUPPORTED', messageOf(thrown));
       const change = error.retryable ? { failure: undefined } : { failure: toFailure(error), retrying: undefined };
       publish({ connection: 'reconnecting', ...change });
-      retryAfterMs = error.retryAfterMs;
+      retryAfterMs = error.retryAfterMs ?? 0;
+      refusals = error.retryable ? 0 : refusals + 1;
     }
-    if (performance.now() - startedMs > BACKOFF_MAX_MS) backoff.reset();
-    await backoff.wait(signal, retryAfterMs);
+    if (performance.now() - startedMs > BACKOFF_MAX_MS) {
+      backoff.reset();
+      refusals = 0;
+    }
+    // The first repeat may reach another gateway. After that, somebody probably has to fix the cause.
+    await backoff.wait(signal, retryAfterMs || Math.min((refusals - 1) * REFUSAL_STEP_MS, REFUSAL_PAUSE_MS_MAX));
   }
 }

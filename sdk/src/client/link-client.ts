@@ -1,11 +1,14 @@
-import { firstOf, forever } from '../concurrency/abort.js';
+import { abortable, firstOf, forever, Scope } from '../concurrency/abort.js';
 import { Context } from '../context.js';
 import { runPairing } from '../enrollment/pairing.js';
 import { noDiagnosis } from '../status/attach.js';
 import type { DeviceRecord } from '../storage/record.js';
-import type { KindredOptions } from '../types.js';
+import type { Fetch, KindredOptions } from '../types.js';
 import { Client } from './client.js';
 import { leadOrFollow, type PhaseWork } from './leader.js';
+
+/** How long the first ticket waits for the code that labels it. */
+const LABELS_WAIT_MS = 1_000;
 
 const deferred = () => import('./deferred.js');
 
@@ -20,12 +23,26 @@ const deferred = () => import('./deferred.js');
 export class LinkClient extends Client {
   /** Loads the device, and continues its pairing in the background. */
   static async open(options: KindredOptions): Promise<LinkClient> {
+    if (options.labels) (await deferred()).encodeLabels(options.labels);
     const ctx = await Context.open(options, {
       diagnose: (...args) => deferred().then(({ diagnose }) => diagnose(...args), noDiagnosis),
+      status: (...args) => deferred().then(({ status }) => status(...args)),
+      wrapFetch: withDeferredLabels,
       signerKeys: options.signer ? new (await deferred()).SignerKeys(options.signer) : undefined,
     });
     return new LinkClient(ctx, () => leadPairings(ctx));
   }
+}
+
+/** The code loads while the client opens its storage and gets a nonce. A link works without it. */
+function withDeferredLabels(gateway: URL, send: Fetch, options: KindredOptions): Fetch {
+  const loaded = new Scope([], LABELS_WAIT_MS)
+    .run((signal) => abortable(signal, async () => (send = (await deferred()).withLabels(gateway, send, options))))
+    .catch(() => {});
+  return async (input, init) => {
+    if (!(input as string).endsWith('GetNonce')) await loaded;
+    return send(input, init);
+  };
 }
 
 /**

@@ -56,12 +56,15 @@ export function diagnosisView(diagnosis: Diagnosis | 'pending', t: Translator): 
   );
 }
 
-function verdict({ cause, device, message, advice }: Diagnosis, t: Translator): Child[] {
+function verdict({ cause, device, message, advice, steps = [] }: Diagnosis, t: Translator): Child[] {
   const text = (key: string) => t.find(`${key}.${device}`) ?? t.find(key);
+  const general = advice.filter((step) => step !== 'SWITCH_NETWORK' || !steps.includes('OTHER_NETWORK'));
   return [
     h('strong', {}, text(`cause.${cause}`)),
     h('p', { part: 'server-message' }, untrusted(message, { lang: 'en' })),
-    h('ul', {}, ...advice.map((step) => h('li', {}, text(`step.${step}`)))),
+    h('ul', {}, ...general.map((step) => h('li', {}, text(`step.${step}`)))),
+    steps.length > 0 && h('p', {}, t.text('safeSteps')),
+    steps.length > 0 && h('ol', { part: 'steps' }, ...steps.map((step) => h('li', {}, t.text(`safeStep.${step}`)))),
   ];
 }
 

@@ -3,8 +3,9 @@ import { isSame } from '../client/state.js';
 import { KindredError, messageOf } from '../errors.js';
 import type { Kindred } from '../kindred.js';
 import type { LinkClient } from '../link.js';
-import type { Diagnosis } from '../status/types.js';
+import type { Diagnosis, ServiceStatus } from '../status/types.js';
 import type { DeviceDescription, Failure, Pairing, Session, State } from '../types.js';
+import { pollStatus } from './outage.js';
 
 /** A shorter interruption, such as a leader change, needs no explanation. */
 const STUCK_AFTER_MS = 5_000;
@@ -14,13 +15,14 @@ const CHECK_MS = 5_000;
 
 /** A `Kindred` or a `LinkClient`. */
 export type Client = Pick<LinkClient, 'state' | 'on' | 'link' | 'cancelLink' | 'reset' | 'diagnose'> &
-  Partial<Pick<Kindred, 'listDevices'>>;
+  Partial<Pick<Kindred, 'listDevices' | 'status'>>;
 
 type Stage = 'starting' | 'cancelling' | 'linking';
 
 export interface Settings {
   account?: string;
   startsWithCode: boolean;
+  showsStatus: boolean;
   device: Partial<DeviceDescription>;
 }
 
@@ -42,6 +44,7 @@ export class Flow {
   session?: Session;
   failure?: Failure;
   diagnosis?: Diagnosis | 'pending';
+  status?: ServiceStatus;
 
   readonly #host: Host;
   readonly #lifetime = new AbortController();
@@ -55,6 +58,9 @@ export class Flow {
   /** What is being diagnosed: a failure's reason, or a pairing that is stuck. */
   #symptom?: string;
   #diagnosing?: AbortController;
+  /** Outlasts the symptom, so that a connection that keeps breaking is not diagnosed each time. */
+  #nextDiagnosisMs = 0;
+  #polling?: AbortController;
 
   constructor(host: Host) {
     this.#host = host;
@@ -91,12 +97,13 @@ export class Flow {
   }
 
   stop(): void {
-    for (const controller of [this.#lifetime, this.#action, this.#diagnosing]) controller?.abort();
+    for (const controller of [this.#lifetime, this.#action, this.#diagnosing, this.#polling]) controller?.abort();
   }
 
   /** Applies the settings that differ from `last`. The user's choice of method stays, unless the page's has changed. */
   reconfigure(last: Settings): void {
     if (!this.state || this.state.session) return;
+    this.#pollWhileUnlinked();
     const { startsWithCode, account, device } = this.#host.settings();
     const usesCode = this.isAsking || this.account !== undefined;
     if (startsWithCode !== last.startsWithCode) return startsWithCode ? this.useCode() : this.replace(undefined);
@@ -183,6 +190,7 @@ export class Flow {
     const session = (this.session = isInDoubt ? undefined : state?.session);
     const failure = (this.failure = session || this.isAsking ? undefined : (this.#error ?? stored));
     this.#diagnose(failure, state?.status === 'pairing' && state.connection === 'reconnecting');
+    this.#pollWhileUnlinked();
     this.#host.onChange();
     if (session && session.id !== lastSession?.id) {
       this.#host.onLinked(session);
@@ -207,6 +215,21 @@ export class Flow {
     this.#progress = progress;
   }
 
+  #pollWhileUnlinked(): void {
+    const client = this.#client;
+    if (!client || client.state.session || !this.#host.settings().showsStatus) {
+      this.#polling?.abort();
+      this.#polling = this.status = undefined;
+    } else if (!this.#polling) {
+      this.#polling = new AbortController();
+      const show = (status: ServiceStatus) => {
+        this.status = status;
+        this.#host.onChange();
+      };
+      pollStatus(client, show, this.#polling.signal).catch(() => {});
+    }
+  }
+
   #diagnose(failure: Failure | undefined, isStuck: boolean): void {
     const symptom = failure?.reason ?? (isStuck ? 'stuck' : undefined);
     if (symptom === this.#symptom) return;
@@ -228,9 +251,10 @@ export class Flow {
     if (symptom !== 'stuck') return;
     const repeat = () => {
       ask();
+      this.#nextDiagnosisMs = performance.now() + REDIAGNOSE_MS;
       timer = setTimeout(repeat, REDIAGNOSE_MS);
     };
-    let timer = setTimeout(repeat, STUCK_AFTER_MS);
+    let timer = setTimeout(repeat, Math.max(STUCK_AFTER_MS, this.#nextDiagnosisMs - performance.now()));
     signal.addEventListener('abort', () => clearTimeout(timer));
   }
 }

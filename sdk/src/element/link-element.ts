@@ -22,6 +22,7 @@ const IMPORT_WAIT_MS = 5_000;
  * - `account`: the account for a typed code. Without it, the user is asked.
  * - `method`: `qr`, the default, or `code` to start with a typed code.
  * - `device-name`, `app-version`: shown to the owner. A change replaces the ticket.
+ * - `hide-status`: neither asks for the service's status nor shows a known outage.
  *
  * Events, which bubble:
  * - `kindred-linked`: `detail` is the `Session`. It also fires for a stored session, unless the cluster says that it
@@ -32,7 +33,8 @@ const IMPORT_WAIT_MS = 5_000;
  * - CSS properties: `--kindred-accent`, `--kindred-on-accent`, `--kindred-muted`, `--kindred-warning`,
  *   `--kindred-danger`, `--kindred-radius` and `--kindred-qr-size`.
  * - Parts: `icon`, `title`, `text`, `qr`, `placeholder`, `code`, `countdown`, `input`, `actions`, `button` with
- *   `primary` or `secondary`, `notice`, `alert`, `reason`, `diagnosis`, `server-message` and `figures`.
+ *   `primary` or `secondary`, `outage`, `notice`, `alert`, `reason`, `diagnosis`, `server-message`, `steps` and
+ *   `figures`.
  * - The slot `below-qr` is shown with the QR code.
  *
  * Removing the element does not cancel the pairing, which other tabs may show too. `cancelLink` does.
@@ -46,7 +48,7 @@ const IMPORT_WAIT_MS = 5_000;
  */
 export class KindredLinkElement extends KindredElement {
   /** The attributes that may change while the element is shown. */
-  static readonly observedAttributes = ['url', 'account', 'method', 'device-name', 'app-version'];
+  static readonly observedAttributes = ['url', 'account', 'method', 'device-name', 'app-version', 'hide-status'];
 
   #client?: Client;
   #running?: { flow: Flow; source: Client | string | null; settings: Settings };
@@ -121,6 +123,7 @@ export class KindredLinkElement extends KindredElement {
     return {
       account: attribute('account'),
       startsWithCode: attribute('method') === 'code',
+      showsStatus: !this.hasAttribute('hide-status'),
       device: { name: attribute('device-name'), appVersion: attribute('app-version') },
     };
   }

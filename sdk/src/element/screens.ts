@@ -5,6 +5,7 @@ import type { Failure, Pairing, State } from '../types.js';
 import { diagnosisView } from './diagnosis.js';
 import { type Child, h, untrusted } from './dom.js';
 import type { Flow } from './flow.js';
+import { outageView } from './outage.js';
 import { qrCode } from './qr.js';
 import { fill, type TextKey, type Translator } from './texts.js';
 
@@ -30,12 +31,14 @@ interface Screen {
 
 export function linkView(flow: Flow, t: Translator): Child[] {
   const { icon, title, text, code, body = [], actions = [] } = screen(flow, t);
-  const { diagnosis } = flow;
+  const { diagnosis, failure } = flow;
   // Most codes expire because nobody scanned them, so only a cause that was found is worth showing.
-  const isNoise =
-    flow.failure?.reason === 'TICKET_EXPIRED' && (diagnosis === 'pending' || diagnosis?.cause === 'UNKNOWN');
+  const isUnscanned =
+    failure?.reason === 'TICKET_EXPIRED' && !['approve', 'link'].includes(failure.attempt?.stage ?? '');
+  const isNoise = isUnscanned && (diagnosis === 'pending' || diagnosis?.cause === 'UNKNOWN');
   return [
-    notice(flow.failure ? undefined : flow.state, t),
+    outageView(flow.status, t),
+    notice(failure ? undefined : flow.state, t),
     icon &&
       h(
         'svg',
@@ -152,13 +155,14 @@ function failed({ reason, advice, metadata, incident }: Failure, flow: Flow, t: 
   if (reason === 'CLIENT_OUTDATED') actions = [button('reload', () => location.reload(), t, 'primary')];
   // Trying again comes first, because the gateway may be the one that is wrong.
   if (reason === 'CLUSTER_MISMATCH') actions[1] = button('reset', () => flow.reset(), t);
+  const isAnnounced = flow.status?.incidents.some(({ id }) => id === incident?.id);
   const [title, own] = [t.find(`title.${reason}`), t.find(`advice.${reason}`)];
   return {
     icon: reason === 'TICKET_EXPIRED' ? 'clock' : 'alert',
     title: title ?? t.text('failedTitle'),
     text: own ? fill(own, { version: untrusted(metadata.min_app_version ?? '?') }) : [english(advice)],
     body: [
-      incident && h('p', { part: 'notice' }, untrusted(incident.message)),
+      incident && !isAnnounced && h('p', { part: 'notice' }, untrusted(incident.message)),
       // The general title does not tell the app's support what happened.
       !title && h('code', { part: 'reason' }, reason),
     ],

@@ -3,6 +3,7 @@ export const STYLES = `
 :host {
   --_accent: var(--kindred-accent, light-dark(#0b7568, #55d3bd));
   --_muted: var(--kindred-muted, light-dark(#556561, #9db0ab));
+  --_warning: var(--kindred-warning, light-dark(#7a5200, #f3cb73));
   --_danger: var(--kindred-danger, light-dark(#b3261e, #ff9c93));
   --_radius: var(--kindred-radius, .6em);
   --_width: var(--kindred-qr-size, 18em);
@@ -37,7 +38,7 @@ output {
   font: 700 min(2em, 13cqi) ui-monospace, monospace; letter-spacing: .08em;
 }
 [part=notice], [part=alert], section { padding: .8em 1em; text-align: start }
-[part=notice] { color: var(--kindred-warning, light-dark(#7a5200, #f3cb73)) }
+[part=notice] { color: var(--_warning) }
 [part=alert], .alert { color: var(--_danger) }
 [part=alert] { border: 1px solid; font-weight: 600 }
 [part=qr], .qr, [part=notice], [part=alert], output, section, button, input { border-radius: var(--_radius) }
@@ -57,7 +58,13 @@ button:hover { text-decoration: underline }
 section { border: var(--_line) }
 section > * { font-size: .9em }
 section strong { font-size: 1.15em }
-ul { padding-inline-start: 1.2em }
+ul, ol { padding-inline-start: 1.4em }
+[part=outage] {
+  display: grid; gap: .4em; padding: .8em 1em; border-radius: var(--_radius); text-align: start;
+  border: 1px solid color-mix(in srgb, var(--_warning) 45%, transparent);
+}
+[part=outage] strong { color: var(--_warning) }
+[part=outage] p { font-size: .9em }
 summary { width: fit-content; padding-block: .2em; color: var(--_accent); font-weight: 600; cursor: pointer }
 details p { margin-block: .3em }
 .spinner { width: 1.1em; height: 1.1em; border: 2px solid; border-right-color: transparent; border-radius: 50% }

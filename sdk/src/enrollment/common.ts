@@ -4,7 +4,7 @@ import type { Context } from '../context.js';
 import { utf8 } from '../encoding/bytes.js';
 import { fromFailure, invalid, KindredError, toFailure } from '../errors.js';
 import { ACCOUNT_BYTES_MAX, LABEL_BYTES_MAX, NAME_BYTES_MAX } from '../limits.js';
-import { defaultPlatform } from '../rpc/app.js';
+import { defaultPlatform } from '../platform.js';
 import { type DeviceRecord, type LinkedPhase, type PairingPhase, phaseId } from '../storage/record.js';
 import type { RecoveringPhase } from '../storage/record.js';
 import type { DeviceDescription } from '../types.js';
@@ -68,7 +68,7 @@ export async function withAcceptedKey<T>(ctx: Context, call: () => Promise<T>): 
 }
 
 export function alreadyLinked(): KindredError {
-  return new KindredError('ALREADY_LINKED', 'this device has another session; sign out, or use another storage');
+  return new KindredError('ALREADY_LINKED', 'this device has another session; keep it, and use another storage');
 }
 
 export function linked(session: Omit<LinkedPhase, 'kind' | 'devices'>): LinkedPhase {

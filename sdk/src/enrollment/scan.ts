@@ -7,8 +7,8 @@ import { approvalBytes, type ApprovalFields, matchNumber } from '../encoding/can
 import { parseScanInput } from '../encoding/scan-input.js';
 import { invalid, KindredError } from '../errors.js';
 import { NetworkMatch, Pairing, type ScanTicketReply } from '../gen/kindred/pairing/v1/pairing_pb.js';
+import { currentApp } from '../labels/app.js';
 import { ENVELOPE_BYTES_MAX } from '../limits.js';
-import { currentApp } from '../rpc/app.js';
 import { required } from '../rpc/status.js';
 import { callAs } from '../session/calls.js';
 import { fromNow, toDescription, toDevice } from '../session/convert.js';
@@ -32,7 +32,7 @@ export async function scan(me: Identity, text: string, signal: AbortSignal): Pro
   }
   const topic = isCode ? 'code' : input.ticket;
   const region = isCode ? homeRegion : input.region;
-  const app = currentApp(ctx) ?? me.phase.devices.find(({ id }) => id === me.id);
+  const app = currentApp(ctx.options) ?? me.phase.devices.find(({ id }) => id === me.id);
   const approver = { homeRegion, approverPlatform: app?.platform, approverAppVersion: app?.appVersion };
   const failedAt = (attempt: Attempt) => (error: unknown) => {
     throw withDiagnosis(ctx, error, { region, ...approver, ...attempt });
@@ -60,6 +60,7 @@ export async function scan(me: Identity, text: string, signal: AbortSignal): Pro
     device,
     location: reply.requester?.location ?? '',
     context: reply.context && toContext(reply.context),
+    duringIncident: reply.isDuringIncident,
     number,
     expiresAt: fromNow(reply.ticketTtlMs),
     companions: reply.companions,

@@ -202,7 +202,8 @@ class Retries {
     if (!(error instanceof KindredError)) throw error;
     if ((await this.call.repair?.(error, this.signal)) && ++this.#repairs <= REPAIRS_MAX) return;
     if (!error.retryable) throw error;
-    this.#repairs = 0;
+    // Once repairs have proved useless, each delay is followed by only one.
+    this.#repairs = this.#repairs > REPAIRS_MAX ? REPAIRS_MAX - 1 : 0;
     this.#last = error;
     const delayMs = this.backoff.nextMs(error.retryAfterMs);
     this.observer.onRetry?.(error, Math.round(Date.now() + delayMs));

@@ -14,6 +14,8 @@ export type StatusFields = Headers | Map<string, string>;
 const GRPC_UNKNOWN = 2;
 /** The usual proxies all accept a header of this size. */
 const HEADER_BYTES_SAFE = 4_096;
+/** A maintenance page may ask for an hour, and be gone in a minute. */
+const PROXY_DELAY_MS_MAX = 10_000;
 
 const TRANSIENT: ErrorReason[] = [
   'OUTCOME_UNKNOWN',
@@ -95,7 +97,12 @@ export function fromIntermediary({ status, headers, redirected }: Response, url:
     return "check the URL, and that the site's proxy forwards /kindred. paths to the gateway";
   };
   const advice = `${url} answered HTTP ${status} (${type}) instead of gRPC-Web; ${cause()}`;
-  return new KindredError('UNREACHABLE', advice, { retryable: true, metadata: { http_status: String(status) } });
+  const retryAfterMs = Math.min(Number(headers.get('retry-after')) * 1000, PROXY_DELAY_MS_MAX) || undefined;
+  return new KindredError('UNREACHABLE', advice, {
+    retryable: true,
+    retryAfterMs,
+    metadata: { http_status: String(status) },
+  });
 }
 
 /** Decodes a gRPC status. One without Kindred's details came from a proxy or a broken connection. */

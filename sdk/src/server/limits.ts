@@ -38,6 +38,8 @@ export const STREAM_IDLE_MS = 5_000;
 export const SYNC_AGE_MS_MAX = 5_000;
 /** Longest stay at a node that lacks some shard's revocations. The stay doubles, because every node may lack them. */
 export const STALE_STAY_MS_MAX = 64 * SYNC_AGE_MS_MAX;
+/** A stream that has lasted this long resets the delay before the next. */
+export const STABLE_STREAM_MS = 1_000;
 export const RECONNECT_MS_MIN = 100;
 export const RECONNECT_MS_MAX = 2_000;
 /** Longest line of a stream, reply to a call, or webhook body. */

@@ -94,7 +94,7 @@ class AccountWatch {
       if (!hasReason(error, 'SET_VERSION_CONFLICT', 'ACCOUNT_NOT_FOUND')) throw error;
     }
     // Absence from the set is not a sign-out. If the session has ended, renewal returns its tombstone.
-    await tokens.renewNow(me, signal);
+    await tokens.replace(me, await tokens.get(me, signal), 'gateway', signal);
   }
 
   /** Returns false if the event does not fit the set, or the set lacks this session. */

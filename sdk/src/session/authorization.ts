@@ -81,8 +81,7 @@ export function readCall<M extends DescMethod>(
       // A new token cannot cure a refused proof. One new proof can, if a proxy has sent the first twice.
       if (metadata.credential === 'dpop') return ++refusedProofs === 1;
       // Renewal also corrects the clock and picks up a rotated key.
-      await tokens.renew(me, token.jwt, signal);
-      return true;
+      return (await tokens.replace(me, token, 'gateway', signal)) !== undefined;
     },
   };
 }
@@ -167,8 +166,9 @@ async function fetchOne(
       if (isRenewed) return response;
       isRenewed = true;
       try {
-        const outdated = token.jwt;
-        token = await me.ctx.run({ signal }, (signal) => tokens.renew(me, outdated, signal));
+        const renewed = await me.ctx.run({ signal }, (signal) => tokens.replace(me, token, 'app', signal));
+        if (!renewed) return response;
+        token = renewed;
       } catch (error) {
         if (error instanceof KindredError && (error.retryable || error.reason === 'UNREACHABLE')) return response;
         await response.body?.cancel();

@@ -3,7 +3,6 @@ import type { Context } from '../context.js';
 import type { DeviceKey } from '../crypto/keys.js';
 import { type Bytes, fromHex, randomId } from '../encoding/bytes.js';
 import { KindredError } from '../errors.js';
-import { withApp } from '../rpc/app.js';
 import type { Call } from '../rpc/gateway.js';
 import type { SignedRequest } from '../rpc/proofs.js';
 import type { LinkedPhase } from '../storage/record.js';
@@ -54,8 +53,7 @@ export class Identity {
     let authEpoch = request.authEpoch ?? BigInt(this.phase.authEpoch ?? 0);
     const signer = () => ({ key: request.key ?? this.key, account, session, requestId, authEpoch });
     const defaults = { topic: 'account', homeRegion: this.homeRegion };
-    const headers = withApp(this.ctx, request.headers);
-    const call = this.ctx.proofs.call(method, { ...defaults, ...request, signer, headers });
+    const call = this.ctx.proofs.call(method, { ...defaults, ...request, signer });
     const repair = async (error: KindredError, signal: AbortSignal) => {
       if (error.reason === 'SIGNED_OUT') await applyTombstone(this.ctx, error.tombstone);
       const epoch = error.metadata.auth_epoch ?? '';

@@ -5,6 +5,7 @@ import { hex } from '../encoding/bytes.js';
 import { hasReason, KindredError, withAdvice } from '../errors.js';
 import { Session } from '../gen/kindred/session/v1/session_pb.js';
 import { CLOCK_TOLERANCE_MS } from '../limits.js';
+import { RetryBudget } from '../rpc/retry-budget.js';
 import { required } from '../rpc/status.js';
 import { checksum, type StoredToken, toStoredToken } from '../storage/token.js';
 import { callAs } from './calls.js';
@@ -14,8 +15,15 @@ import type { Identity } from './identity.js';
 const RENEWAL_WAIT_MS = 3_000;
 /** How long callers then get the older token without waiting again. */
 const RENEWAL_PAUSE_MS = 20_000;
+/** Renewals because a server has refused the token: so many at once, and then one per interval. */
+const REPLACEMENT_BURST = 3;
+const REPLACEMENT_INTERVAL_MS = 60_000;
+/** The same for renewals that the cluster refuses for good. */
+const REFUSAL_BURST = 5;
+const REFUSAL_INTERVAL_MS = 5_000;
 const KEY_REPLACED =
-  'the cluster has another key for this session, as after a restored backup; call reset, and link or sign in again';
+  "the cluster does not accept this device's key; keep the session, " +
+  'and call reset only if the device was restored from a backup with an older key';
 
 export interface Token extends StoredToken {
   session: string;
@@ -36,6 +44,13 @@ function isDue(token: Token): boolean {
 export class Tokens {
   #cached?: Token;
   #pausedUntilMs = 0;
+  /** Separate, so that a faulty API cannot keep the device from following its account. */
+  readonly #replacements = {
+    gateway: new RetryBudget(REPLACEMENT_BURST, REPLACEMENT_INTERVAL_MS),
+    app: new RetryBudget(REPLACEMENT_BURST, REPLACEMENT_INTERVAL_MS),
+  };
+  readonly #refusals = new RetryBudget(REFUSAL_BURST, REFUSAL_INTERVAL_MS);
+  #lastRefusal?: { publicKey: string; error: KindredError };
 
   /** While Kindred is unreachable, returns the last token whatever its age: gateways keep accepting it. */
   async get(me: Identity, signal: AbortSignal): Promise<Token> {
@@ -61,16 +76,52 @@ export class Tokens {
 
   /** Returns a token other than `outdated`. Throws SIGNED_OUT if the session has ended. */
   renew(me: Identity, outdated: string | undefined, signal: AbortSignal): Promise<Token> {
-    return me.ctx.store.exclusiveUnlessFrozen('token', signal, async (signal) => {
-      const stored = await this.#read(me);
-      const newer = [this.#current(me), stored].find((token) => token && token.jwt !== outdated && !isDue(token));
-      return (this.#cached = newer ?? (await this.#request(me, outdated ?? stored?.jwt, signal)));
+    return this.#newerOr(me, outdated, signal, (last, signal) => this.#pacedRequest(me, last, signal));
+  }
+
+  /** Renews a token that a server has refused. Returns undefined if that has happened too often to be of help. */
+  replace(me: Identity, refused: Token, by: 'gateway' | 'app', signal: AbortSignal): Promise<Token | undefined> {
+    const budget = this.#replacements[by];
+    return this.#newerOr(me, refused.jwt, signal, async (last, signal) => {
+      if (budget.isEmpty) return undefined;
+      const token = await this.#pacedRequest(me, last, signal);
+      budget.spend();
+      return token;
     });
   }
 
   /** Renews the token even if it is not due, to learn whether the session has ended. */
   async renewNow(me: Identity, signal: AbortSignal): Promise<void> {
     await this.renew(me, (await this.get(me, signal)).jwt, signal);
+  }
+
+  /** Calls `request`, unless another call or tab has replaced `outdated` meanwhile. */
+  #newerOr<T>(
+    me: Identity,
+    outdated: string | undefined,
+    signal: AbortSignal,
+    request: (last: string | undefined, signal: AbortSignal) => Promise<T>,
+  ): Promise<Token | T> {
+    return me.ctx.store.exclusiveUnlessFrozen('token', signal, async (signal) => {
+      const stored = await this.#read(me);
+      const newer = [this.#current(me), stored].find((token) => token && token.jwt !== outdated && !isDue(token));
+      return newer ? (this.#cached = newer) : request(outdated ?? stored?.jwt, signal);
+    });
+  }
+
+  /** While the cluster keeps refusing, most callers get its last answer. */
+  async #pacedRequest(me: Identity, last: string | undefined, signal: AbortSignal): Promise<Token> {
+    const { publicKey } = me.key;
+    if (this.#refusals.isEmpty && this.#lastRefusal?.publicKey === publicKey) throw this.#lastRefusal.error;
+    try {
+      return (this.#cached = await this.#request(me, last, signal));
+    } catch (error) {
+      if (error instanceof KindredError && !error.retryable && !hasReason(error, 'SIGNER_FAILED', 'STORAGE_FAILED')) {
+        this.#refusals.spend();
+        this.#lastRefusal = { publicKey, error };
+      }
+      throw error;
+    }
   }
 
   #current(me: Identity): Token | undefined {

@@ -2,7 +2,7 @@
 import type { Context } from '../context.js';
 import { type ErrorReason, KindredError } from '../errors.js';
 import { isOffline } from '../rpc/status.js';
-import type { Advice, Attempt, Cause, Diagnosis, Symptom } from './types.js';
+import type { Advice, Attempt, Cause, Diagnosis, SafeStep, Symptom } from './types.js';
 
 /** A person's decision or typing mistake, or a wrong use of the SDK. The error says all there is to say. */
 const SELF_EXPLANATORY: ErrorReason[] = [
@@ -32,12 +32,21 @@ export function withDiagnosis(ctx: Context, error: unknown, attempt: Attempt, un
   return error;
 }
 
-export function localDiagnosis(cause: Cause, message: string, ...advice: Advice[]): Diagnosis {
-  const rest = { evidence: [], incidents: [], partial: true };
-  return { cause, message, advice: ['KEEP_SESSION', ...advice], source: 'local', ...rest };
+export function localDiagnosis(cause: Cause, message: string, steps: SafeStep[], advice: Advice = 'WAIT'): Diagnosis {
+  return {
+    cause,
+    message,
+    advice: ['KEEP_SESSION', advice],
+    steps,
+    source: 'local',
+    evidence: [],
+    incidents: [],
+    partial: true,
+  };
 }
 
 export function noDiagnosis(): Diagnosis {
-  if (isOffline()) return localDiagnosis('LOCAL_NETWORK', 'This device is offline.', 'SWITCH_NETWORK');
-  return localDiagnosis('UNKNOWN', 'The service gave no diagnosis.', 'WAIT');
+  if (isOffline())
+    return localDiagnosis('LOCAL_NETWORK', 'This device is offline.', ['OTHER_NETWORK'], 'SWITCH_NETWORK');
+  return localDiagnosis('UNKNOWN', 'The service gave no diagnosis.', ['REFRESH']);
 }

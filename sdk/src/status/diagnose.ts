@@ -7,11 +7,10 @@ import { attemptOf } from '../enrollment/attempt.js';
 import { type ErrorReason, hasReason, invalid, KindredError, refusalDetails } from '../errors.js';
 import * as pb from '../gen/link/kindred/status/v1/status_pb.js';
 import { LABEL_BYTES_MAX } from '../limits.js';
-import { isBusy, isOffline } from '../rpc/status.js';
 import { phaseId } from '../storage/record.js';
-import { localDiagnosis as result, noDiagnosis } from './attach.js';
-import { getSummary, NO_CLUSTER, NO_GATEWAY, toIncident } from './summary.js';
-import type { Advice, Attempt, Cause, Diagnosis, ServiceStatus, Stage, Symptom } from './types.js';
+import { diagnoseLocally } from './local.js';
+import { getSummary, toIncident } from './summary.js';
+import type { Advice, Attempt, Cause, Diagnosis, SafeStep, ServiceStatus, Stage, Symptom } from './types.js';
 
 const STAGES: Record<Stage, pb.Stage> = {
   open: pb.Stage.OPEN,
@@ -65,7 +64,8 @@ export async function diagnose(
     return { ...toDiagnosis(reply), clockAheadMs: summary?.clockAheadMs };
   } catch (error) {
     if (!(error instanceof KindredError) || error.reason === 'CLOSED') throw error;
-    return { ...local(error), incidents: summary?.incidents ?? [], clockAheadMs: summary?.clockAheadMs };
+    const local = await diagnoseLocally(ctx, error, signal);
+    return { ...local, incidents: summary?.incidents ?? [], clockAheadMs: summary?.clockAheadMs };
   }
 }
 
@@ -100,6 +100,7 @@ function toDiagnosis(reply: pb.DiagnoseReply): Diagnosis {
     subject: reply.subject || undefined,
     device: reply.device === 'companion' || reply.device === 'approver' ? reply.device : undefined,
     advice: reply.advice.flatMap((value) => nameOf(pb.AdviceSchema, value) ?? []) as Advice[],
+    steps: reply.steps.flatMap((value) => nameOf(pb.SafeStepSchema, value) ?? []) as SafeStep[],
     message: reply.message,
     evidence: reply.evidence.map(({ dimension, value, score, ...counts }) => ({
       dimension,
@@ -114,19 +115,4 @@ function toDiagnosis(reply: pb.DiagnoseReply): Diagnosis {
     partial: reply.isPartial,
     source: 'server',
   };
-}
-
-/** What follows from the failure of the diagnosis itself. */
-function local(error: unknown): Diagnosis {
-  const httpStatus = error instanceof KindredError ? Number(error.metadata.http_status) : NaN;
-  if ([500, 502, 503, 504].includes(httpStatus)) return result('SERVER', 'A proxy cannot reach the service.', 'WAIT');
-  if (httpStatus)
-    return result('UNKNOWN', `Something else than the service answered, with HTTP ${httpStatus}.`, 'WAIT');
-  if (hasReason(error, 'UNREACHABLE') && !isOffline()) return result('UNKNOWN', NO_GATEWAY, 'SWITCH_NETWORK', 'WAIT');
-  if (hasReason(error, 'SHARD_UNAVAILABLE')) return result('SERVER', NO_CLUSTER, 'WAIT');
-  if (error instanceof KindredError && isBusy(error)) {
-    if (error.scope !== 'address') return result('SERVER', 'The service is too busy to answer.', 'WAIT');
-    return result('LOCAL_NETWORK', 'Too many requests come from this network.', 'WAIT', 'SWITCH_NETWORK');
-  }
-  return noDiagnosis();
 }

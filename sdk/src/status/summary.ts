@@ -4,7 +4,7 @@ import { hasReason, KindredError } from '../errors.js';
 import { Condition, type IncidentNotice, Status } from '../gen/link/kindred/status/v1/status_pb.js';
 import type { Incident, ServiceStatus, SignOutWarning } from './types.js';
 
-const CONDITIONS: Partial<Record<number, ServiceStatus['condition']>> = {
+const CONDITIONS: Partial<Record<number, ServiceStatus['linking']>> = {
   [Condition.OPERATIONAL]: 'operational',
   [Condition.DEGRADED]: 'degraded',
   [Condition.OUTAGE]: 'outage',
@@ -27,8 +27,16 @@ export async function getSummary(ctx: Context, signal: AbortSignal): Promise<Ser
   const reply = await ctx.gateway.once(Status.method.getSummary, {}, signal);
   return {
     condition: CONDITIONS[reply.condition] ?? 'unknown',
+    linking: CONDITIONS[reply.linking] ?? 'unknown',
+    history: CONDITIONS[reply.history] ?? 'unknown',
+    sessions: CONDITIONS[reply.sessions] ?? 'unknown',
     message: reply.message,
-    incidents: reply.incidents.map(toIncident),
+    incidents: reply.incidents.map((notice) => ({
+      ...toIncident(notice),
+      updates: reply.incidentUpdates
+        .filter(({ incident }) => incident === notice.id)
+        .map(({ wallMs, message }) => ({ postedAt: Number(wallMs), message })),
+    })),
     partial: reply.isPartial,
     clockAheadMs: clockAheadMs(sentAt, Date.now(), Number(reply.serverTimeMs)),
   };

@@ -1,5 +1,6 @@
 import type { ErrorReason } from '../errors.js';
 import type { Advice as AdviceEnum, Cause as CauseEnum } from '../gen/kindred/status/v1/status_pb.js';
+import type { SafeStep as SafeStepEnum } from '../gen/kindred/status/v1/status_pb.js';
 import type { CallOptions } from '../types.js';
 
 /**
@@ -17,6 +18,10 @@ export type Cause = Exclude<keyof typeof CauseEnum, 'UNSPECIFIED'>;
  * to the app.
  */
 export type Advice = Exclude<keyof typeof AdviceEnum, 'UNSPECIFIED'>;
+/** Something that the user can try without risk to any session. In an app, `REFRESH` means to restart it. */
+export type SafeStep = Exclude<keyof typeof SafeStepEnum, 'UNSPECIFIED'>;
+/** How well a part of the service works. `unknown`: too few attempts to tell, or the cluster did not say. */
+export type Condition = 'operational' | 'degraded' | 'outage' | 'unknown';
 
 /** An operator's notice that the service has a problem. */
 export interface Incident {
@@ -26,12 +31,28 @@ export interface Incident {
   region?: string;
   /** Display it as plain text. */
   message: string;
+  /** What operators have posted since, newest first. {@link Kindred.status} sets it. */
+  updates?: IncidentUpdate[];
 }
 
-/** How well linking works for all users. {@link Kindred.status} returns it. */
+/** An operator's update to an open incident. */
+export interface IncidentUpdate {
+  /** On the cluster's clock, in ms since the Unix epoch. */
+  postedAt: number;
+  /** Display it as plain text. */
+  message: string;
+}
+
+/** How well the service works for all users. {@link Kindred.status} returns it. */
 export interface ServiceStatus {
   /** `unknown`: too few attempts to tell. `unreachable`: this device got no answer from the cluster. */
   condition: 'operational' | 'degraded' | 'outage' | 'unknown' | 'unreachable';
+  /** Linking a device, without its history. Like the next two, it is absent if the cluster did not answer. */
+  linking?: Condition;
+  /** The transfer of history to new devices. */
+  history?: Condition;
+  /** Signing in and staying connected. */
+  sessions?: Condition;
   /** The condition in English. Display it as plain text. */
   message: string;
   /** The open incidents. Empty if the cluster did not answer. */
@@ -93,7 +114,7 @@ export interface DiagnoseOptions extends CallOptions, Attempt {}
 export interface Evidence {
   /**
    * `region`, `home_region`, `platform`, `app_version`, `approver_platform`, `approver_app_version`, `policy_version`
-   * or `all`.
+   * or `all`, or a label such as `browser`.
    */
   dimension: string;
   /** The group's value of that dimension, such as a region's name. Untrusted text. */
@@ -120,6 +141,8 @@ export interface Diagnosis {
   device?: 'companion' | 'approver';
   /** Most important first. */
   advice: Advice[];
+  /** What to try, in order. Empty if nothing on the user's side can help. {@link message} does not repeat them. */
+  steps?: SafeStep[];
   /** The cause and the advice in English. Display it as plain text. */
   message: string;
   /** The figures behind the cause. It may be empty. */
@@ -129,8 +152,8 @@ export interface Diagnosis {
   /** Some nodes did not report. */
   partial: boolean;
   /**
-   * `local` if the cluster gave no diagnosis. The cause is then SERVER if the gateway answers but the cluster does not
-   * or is overloaded, LOCAL_NETWORK if the browser is offline or its address is rate-limited, and otherwise UNKNOWN.
+   * `local` if the cluster gave no diagnosis. The cause is then SERVER if the gateway answers but refuses this page, is
+   * overloaded or has no cluster, LOCAL_NETWORK if the browser is offline, and otherwise UNKNOWN.
    */
   source: 'server' | 'local';
   /** As in {@link ServiceStatus.clockAheadMs}. */

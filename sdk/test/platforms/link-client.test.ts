@@ -93,6 +93,6 @@ test('a pairing can be cancelled, and a failure gets its diagnosis', async () =>
   expect((await refusal(outcome)).reason).toBe('TICKET_CANCELLED');
   const cutOff = await openSmall({ url: await unusedUrl() });
   const { diagnosis } = await refusal(cutOff.link({ timeoutMs: 500 }));
-  expect(await diagnosis).toMatchObject({ source: 'local', advice: ['KEEP_SESSION', 'SWITCH_NETWORK', 'WAIT'] });
+  expect(await diagnosis).toMatchObject({ source: 'local', advice: ['KEEP_SESSION', 'WAIT'] });
   expect(await small.diagnose({ reason: 'TIMED_OUT' })).toMatchObject({ source: 'server' });
 });

@@ -5,6 +5,7 @@ import express from 'express';
 import { Webhook } from 'standardwebhooks';
 import { describe, expect, onTestFinished, test, vi } from 'vitest';
 import { createKindredServer, type ServerOptions, verifyWebhook, WebhookError } from '../../src/server/index.js';
+import type { WebhookEvent, WebhookHandler } from '../../src/server/index.js';
 import { create, DAY_MS, serve, unusedUrl, vector } from './support.js';
 import { vectors } from './vectors.js';
 
@@ -240,6 +241,14 @@ describe('webhooks', () => {
     expect(() => verifyWebhook(body, sign(body, new Date(0)), secret)).toThrow(/too old.* \d+ s behind/);
     expect(() => verifyWebhook('{', sign('{'), secret)).toThrow('not a Kindred event');
     for (const bad of ['', 'whsec_!']) expect(() => verifyWebhook(body, sign(), bad)).toThrow('KINDRED_WEBHOOK_SECRET');
+  });
+
+  test('only a handler that declares faults has to expect them', () => {
+    const pager: WebhookHandler = (event: WebhookEvent) => event.type === 'fault.started' && event.data.cause;
+    const app: WebhookHandler = (event) => event.type !== 'events.gap' && event.data.account;
+    const fault = JSON.stringify({ ...event, type: 'fault.started', data: { cause: 'Approvals fail' } });
+    expect(pager(verifyWebhook(fault, sign(fault), secret))).toBe('Approvals fail');
+    expect(app(verifyWebhook(body, sign(), secret))).toBe(false);
   });
 
   test('a label or a placeholder is no secret', () => {

@@ -26,6 +26,7 @@ built_in! {
     "dead-code",
     "events-after-upgrade",
     "events-after-wipe",
+    "fault-webhooks",
     "feed-at-a-stale-leader",
     "feed-changes-source",
     "forgotten-votes",

@@ -68,7 +68,7 @@
 //! [`Milestone`](crate::world::Milestone)s, both in snake case. Topology events repeat during the fault phase, and each
 //! must finish within 90 s of its end. `node_replaced`, `scaled` and `home_cut` need more `nodes` than `founders`.
 //! The [drills](crate::workload::drills) are `policy_changes`, `bad_policy`, `budgets`, `lone_fault` and `lost_writes`,
-//! and on `messages` also `retry_storm` and `overload`.
+//! with `events` also `refused_approvals`, and on `messages` also `retry_storm` and `overload`.
 //!
 //! # Faults
 //!
@@ -216,6 +216,7 @@
 //! | `event_differs` | A delivered event is not a committed one, or its id or content changed (I42) |
 //! | `event_order` | An account's events skip a number or arrive out of order, or the stream repeats one (I42) |
 //! | `event_gap` | A gap has no cause, or the stream was not told of a rollback (I42) |
+//! | `fault_events` | A fault's webhooks lack its start, skip a number, repeat a change or differ on a retry (I48) |
 //! | `request_context` | A scan did not report the network, place or origin that its ticket was opened from (I44) |
 //! | `directory_entry` | At the end, an account has no directory entry, or the wrong shard stores it (I39) |
 //! | `slot_leftovers` | A replica keeps an account of a slot that it does not own, without cause or for 60 s (I40) |

@@ -71,7 +71,8 @@ impl Runner<'_> {
         self.converge()?;
         let converged_at = self.world.elapsed();
         self.run_state.advance_to(Phase::Serve);
-        self.run_until(Phase::Checked, FINAL_CHECKS_TIMEOUT)?;
+        let recovery_time: Duration = spec.drills.iter().map(|drill| drill.recovery_time()).sum();
+        self.run_until(Phase::Checked, FINAL_CHECKS_TIMEOUT + recovery_time)?;
         while self.world.assignments_age().is_some() && self.world.elapsed() < converged_at + ASSIGNMENTS_WATCHED_FOR {
             self.step()?;
         }

@@ -43,6 +43,10 @@ fn linking_state(linking: &Linking) -> LinkingState {
         },
         stage: rollout.stage.into(),
     });
-    let incidents = linking.incidents.iter().map(|it| IncidentStatus { id: it.id, is_open: it.is_open() });
+    let incidents = linking.incidents.iter().map(|it| IncidentStatus {
+        id: it.id,
+        is_open: it.is_open(),
+        updates: it.updates.len(),
+    });
     LinkingState { active: linking.active.version, rollouts: rollouts.collect(), incidents: incidents.collect() }
 }

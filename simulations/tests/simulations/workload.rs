@@ -133,6 +133,13 @@ fn bad_policy_is_rolled_back() {
 }
 
 #[test]
+fn webhooks_announce_a_fault_and_its_end() {
+    let summary = assert_passes("fault-webhooks", 1, &[]);
+    assert_reaches(&summary, &["fault_announced", "fault_ended"]);
+    assert!(summary["checkers"]["fault_events"]["judged"].as_u64() > Some(1), "{summary:#}");
+}
+
+#[test]
 fn replicas_move_without_a_violation() {
     let scripted = assert_passes("moving-replicas", 2, &[]);
     assert_reaches(&scripted, &["replica_moved", "replica_deleted", "dead_node_replaced"]);

@@ -54,6 +54,13 @@ impl RecordingClient<'_> {
         self.attempt(op, call, |id| Answer { incident: Some(*id), ..Answer::default() }).await
     }
 
+    pub async fn update_incident(self, id: u64, request: RequestId) -> Result<pb::UpdateIncidentReply, Error> {
+        let message = "We have found the cause.".to_owned();
+        let message = pb::UpdateIncidentRequest { request_id: raw(request.as_bytes()), id, message };
+        let op = Operation::UpdateIncident { incident: id, request: request.to_string() };
+        self.attempt(op, self.client.update_incident(message), |_| Answer::default()).await
+    }
+
     pub async fn close_incident(self, id: u64, request: RequestId) -> Result<pb::CloseIncidentReply, Error> {
         let message = pb::CloseIncidentRequest { request_id: raw(request.as_bytes()), id, note: String::new() };
         let op = Operation::CloseIncident { incident: id, request: request.to_string() };

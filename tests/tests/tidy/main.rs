@@ -30,7 +30,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("frontend", "core wire admission health"),
     ("node", "core wire store replica admission health http frontend"),
     ("client", "core wire"),
-    ("gateway", "core wire admission http client"),
+    ("gateway", "core wire admission health http client"),
     // `gateway` only for its listener's TLS and timeouts.
     ("backend", "core wire admission http frontend gateway"),
     ("console", "core wire health http client cli"),

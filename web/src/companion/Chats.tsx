@@ -53,6 +53,8 @@ function Messages({ chat }: { chat: Chat }) {
   );
 }
 
+const STAY_LINKED = 'Stay signed in: this browser is linked, and your earlier chats are still on your phone.';
+
 function summary({ outcome, chats, failure }: Inbox) {
   switch (outcome) {
     case 'completed':
@@ -62,12 +64,11 @@ function summary({ outcome, chats, failure }: Inbox) {
     case 'not-offered':
       return 'The device that approved this link sent no history.';
     case 'expired':
-      return 'The history did not arrive in time. To try again, sign out and link again.';
+      return `The history did not arrive in time. ${STAY_LINKED}`;
     default:
       return (
         <>
-          The history could not be loaded: <Name>{failure || 'the sending device was signed out'}</Name>. To try again,
-          sign out and link again.
+          The history could not be loaded: <Name>{failure || 'the sending device was signed out'}</Name>. {STAY_LINKED}
         </>
       );
   }

@@ -9,7 +9,8 @@ const ADVICE: Record<string, string | undefined> = {
   TICKET_CANCELLED: `The other device cancelled the request. ${NEW_CODE}`,
   TICKET_DENIED: `The request was denied. ${NEW_CODE}`,
   TICKET_ALREADY_USED: 'That code has already been used. To link another device, get a new code on it.',
-  COMPANION_LIMIT_REACHED: 'You have reached the limit of linked devices. Unlink one, and then get a new code.',
+  COMPANION_LIMIT_REACHED:
+    'You have reached the limit of linked devices. Unlink one that you no longer use, and then get a new code.',
 };
 
 /** Rewords the failure of a scan or of a decision. */

@@ -22,7 +22,7 @@ export function Incidents({ kindred, state }: { kindred: Kindred; state: State }
       );
     };
     poll();
-    const timer = setInterval(poll, POLL_MS);
+    const timer = setInterval(poll, POLL_MS * (1 + Math.random() / 2));
     document.addEventListener('visibilitychange', poll, { signal: controller.signal });
     return () => {
       clearInterval(timer);
@@ -38,12 +38,18 @@ export function Incidents({ kindred, state }: { kindred: Kindred; state: State }
   );
 }
 
-export function IncidentNotice({ incident: { region, message } }: { incident: Incident }) {
+export function IncidentNotice({ incident: { region, message, updates: [latest] = [] } }: { incident: Incident }) {
   return (
     <div class="notice warning">
       <Icon name="alert" />
       <p>
         <strong>Service incident{region && ` in ${region}`}:</strong> <Untrusted>{message}</Untrusted>
+        {latest && (
+          <>
+            <br />
+            <strong>Update:</strong> <Untrusted>{latest.message}</Untrusted>
+          </>
+        )}
       </p>
     </div>
   );

@@ -1,4 +1,5 @@
-import type { Busy, Kindred, State } from '@kindred/sdk';
+import type { Busy } from '@kindred/sdk';
+import type { PageProps, Role } from '../device';
 import { Icon } from './Icon';
 import { Incidents } from './Incidents';
 import { NewDevices } from './NewDevices';
@@ -13,13 +14,15 @@ const BUSY: Record<string, string | undefined> = {
 };
 
 /** What the user must know whichever screen is showing. */
-export function Notices({ kindred, state }: { kindred: Kindred; state: State }) {
+export function Notices({ role, kindred, state }: PageProps & { role: Role }) {
   const isLinked = state.status === 'linked';
   // During a pairing, <kindred-link> reports these itself.
   const showsConnection = state.status !== 'pairing';
+  // It also shows incidents, for as long as it is on the page.
+  const showsIncidents = role === 'phone' || isLinked || state.status === 'signed-out';
   return (
     <div class="notices">
-      <Incidents kindred={kindred} state={state} />
+      {showsIncidents && <Incidents kindred={kindred} state={state} />}
       <div role="status">
         {showsConnection && state.busy && <BusyNotice busy={state.busy} isLinked={isLinked} />}
         {showsConnection && state.connection === 'reconnecting' && !state.busy && (

@@ -7,7 +7,7 @@ import { Diagnosis } from './Diagnosis';
 import { Icon } from './Icon';
 import { sentence } from './text';
 
-const OTHER_CLUSTER = 'This page was set up for an earlier cluster. Choose “Reset this page” below.';
+const OTHER_CLUSTER = 'This page was set up for another cluster. Reset it only if that cluster no longer exists.';
 
 export interface Problem {
   advice: string;

@@ -21,6 +21,8 @@ pub(crate) fn event(event: &Event) -> Option<Value> {
     let mut data = fields(kind);
     if !event.account.is_empty() {
         data["account"] = String::from_utf8_lossy(&event.account).into();
+    }
+    if event.sequence > 0 {
         data["sequence"] = event.sequence.into();
     }
     if std::str::from_utf8(&event.account).is_err() {
@@ -65,6 +67,11 @@ fn fields(kind: &Kind) -> Value {
             let side = if it.owner() == Party::Source { "source" } else { "companion" };
             json!({ "session_id": hex(&it.companion), "side": side })
         }
+        Kind::FaultStarted(it) | Kind::FaultUpdated(it) | Kind::FaultEnded(it) => json!({
+            "fault": it.id, "state": it.state, "severity": it.severity, "cause": it.cause, "next_step": it.next_step,
+            "users": it.users, "tickets": it.tickets, "started_ms": it.started_ms, "detected_ms": it.detected_ms,
+            "ended_ms": (it.ended_ms > 0).then_some(it.ended_ms), "record_lost": it.record_lost,
+        }),
         Kind::Gap(it) => {
             let reason = if it.reason() == GapReason::RolledBack { "rolled_back" } else { "expired" };
             json!({ "reason": reason })
@@ -149,6 +156,16 @@ mod tests {
             let expected = json!({ "account": "a|b", "sequence": 3, "recovery": "01", "actor": expected });
             assert_eq!(data(b"a|b", Kind::RecoveryCancelled(cancelled)), (json!("recovery.cancelled"), expected));
         }
+    }
+
+    #[test]
+    fn fault_has_a_sequence_and_no_account() {
+        let fault = pb::EventFault { id: "f1".into(), users: 12, tickets: vec!["0a".into()], ..Default::default() };
+        let expected = json!({
+            "fault": "f1", "sequence": 3, "state": "", "severity": "", "cause": "", "next_step": "", "users": 12,
+            "tickets": ["0a"], "started_ms": 0, "detected_ms": 0, "ended_ms": null, "record_lost": false,
+        });
+        assert_eq!(data(b"", Kind::FaultStarted(fault)), (json!("fault.started"), expected));
     }
 
     #[test]

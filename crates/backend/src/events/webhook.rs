@@ -11,7 +11,7 @@ use base64::engine::general_purpose::STANDARD;
 use http::header::CONTENT_TYPE;
 use kindred_core::env::Env;
 use kindred_frontend::{DeliveryFailure, FailureKind, WebhookEndpoint};
-use kindred_wire::convert::events::TYPE_NAMES;
+use kindred_wire::convert::events::{TYPE_NAMES, is_fault_type};
 use kindred_wire::pb::events::v1::Event;
 use kindred_wire::shards::BoxFuture;
 use parking_lot::Mutex;
@@ -118,21 +118,16 @@ impl Webhook {
             url,
             secrets,
             ca: ca.map(str::to_owned),
-            types: TYPE_NAMES.to_vec(),
+            types: select_types(&[])?,
             sender: "the sending node".to_owned(),
             env: env.clone(),
         })
     }
 
-    /// Sends only the events that match a pattern, such as `session.ended` or `recovery.*`. Without any, it sends all.
-    pub fn with_types(mut self, patterns: &[String]) -> Result<Self, String> {
-        let matches =
-            |pattern: &str, name: &str| pattern.strip_suffix('*').map_or(pattern == name, |it| name.starts_with(it));
-        if let Some(unknown) = patterns.iter().find(|it| !TYPE_NAMES.iter().any(|name| matches(it.trim(), name))) {
-            return Err(format!("no event has the type {unknown:?}; the types are {}", TYPE_NAMES.join(", ")));
-        }
-        self.types.retain(|name| patterns.is_empty() || patterns.iter().any(|it| matches(it.trim(), name)));
-        Ok(self)
+    /// Sends only the events that match a pattern, such as `session.ended` or `fault.*`. Without any, it sends all
+    /// events of accounts.
+    pub fn with_types(self, patterns: &[String]) -> Result<Self, String> {
+        Ok(Self { types: select_types(patterns)?, ..self })
     }
 
     #[must_use]
@@ -192,6 +187,19 @@ impl WebhookEndpoint for Webhook {
     }
 }
 
+/// Receivers that were set up for all events expect an account in each, so `*` does not match faults.
+fn select_types(patterns: &[String]) -> Result<Vec<&'static str>, String> {
+    let matches = |pattern: &str, name: &str| {
+        is_fault_type(pattern) == is_fault_type(name)
+            && pattern.strip_suffix('*').map_or(pattern == name, |it| name.starts_with(it))
+    };
+    let patterns = if patterns.is_empty() { vec!["*"] } else { patterns.iter().map(|it| it.trim()).collect() };
+    if let Some(unknown) = patterns.iter().find(|it| !TYPE_NAMES.iter().any(|name| matches(it, name))) {
+        return Err(format!("no event has the type {unknown:?}; the types are {}", TYPE_NAMES.join(", ")));
+    }
+    Ok(TYPE_NAMES.iter().copied().filter(|name| patterns.iter().any(|it| matches(it, name))).collect())
+}
+
 fn new_client(url: &Url, ca: Option<&str>) -> Result<Client, String> {
     let _ = rustls::crypto::ring::default_provider().install_default();
     // A redirect or a proxy would send the events to a host that no operator has chosen.
@@ -242,6 +250,15 @@ mod tests {
         let secrets: WebhookSecrets = format!("# old\nwhsec_{} # new\r\n{SECRET}\n", "A".repeat(32)).parse().unwrap();
         let header = secrets.sign("msg_p5jXN8AQM9LWM0D4loKWxJek", 1_614_265_330, r#"{"test": 2432232314}"#);
         assert_eq!(header.split(' ').skip(1).collect::<Vec<_>>(), ["v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE="]);
+    }
+
+    #[test]
+    fn faults_are_selected_only_by_name() {
+        let select = |text: &str| select_types(&Vec::from_iter(text.split_whitespace().map(String::from))).unwrap();
+        assert_eq!(select("fault.*"), ["fault.started", "fault.updated", "fault.ended"]);
+        assert_eq!(select("* fault.*"), TYPE_NAMES);
+        assert_eq!([select("*"), select("fault.*")].concat(), TYPE_NAMES);
+        assert_eq!(select(""), select("*"));
     }
 
     #[test]

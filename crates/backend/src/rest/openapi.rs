@@ -17,8 +17,14 @@ const FOLLOW: &str = "Streams the token keys and the revocations, for checking t
 fn document() -> Value {
     let mut schemas = schema::messages();
     schemas.extend(
-        [("Error", error()), ("Event", event()), ("FollowLine", follow_line()), ("WatchEventsLine", events_line())]
-            .map(|(name, schema)| (name.to_owned(), schema)),
+        [
+            ("Error", error()),
+            ("Event", event()),
+            ("FaultEvent", fault_event()),
+            ("FollowLine", follow_line()),
+            ("WatchEventsLine", events_line()),
+        ]
+        .map(|(name, schema)| (name.to_owned(), schema)),
     );
     let paths = CALLS.map(|(path, method, call)| (path.to_owned(), json!({ "post": operation(method, call) })));
     json!({
@@ -109,6 +115,33 @@ fn event() -> Value {
         ("data", described(data, "Each type adds fields, which docs/reference/backend.md lists.")),
     ]);
     described(event, "Something that happened to an account. It is also the body of a webhook.")
+}
+
+fn fault_event() -> Value {
+    let text = || of_type("string");
+    let number = || of_type("integer");
+    let one_of = |names: &[&str]| json!({ "type": "string", "enum": names });
+    let data = object([
+        ("fault", text()),
+        ("sequence", number()),
+        ("state", one_of(&["active", "recovering", "ended"])),
+        ("severity", one_of(&["notice", "warning", "critical", "outage"])),
+        ("cause", text()),
+        ("next_step", text()),
+        ("users", number()),
+        ("tickets", list(&text())),
+        ("started_ms", number()),
+        ("detected_ms", number()),
+        ("ended_ms", json!({ "type": ["integer", "null"] })),
+        ("record_lost", of_type("boolean")),
+    ]);
+    let event = object([
+        ("id", described(text(), "The same in every delivery of the event to one endpoint.")),
+        ("type", described(one_of(&["fault.started", "fault.updated", "fault.ended"]), "What has changed.")),
+        ("timestamp", described(json!({ "type": "string", "format": "date-time" }), "When the change was announced.")),
+        ("data", described(data, "The fault after the change. docs/reference/backend.md describes the fields.")),
+    ]);
+    described(event, "The body of a webhook about a fault. Only an endpoint that asks for `fault.*` gets it.")
 }
 
 fn events_line() -> Value {

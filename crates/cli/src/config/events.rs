@@ -60,8 +60,9 @@ pub struct Webhook {
     /// endpoint's certificate. The node reads it only at startup.
     #[serde(default)]
     pub ca: Option<PathBuf>,
-    /// The types of events to send, such as `["session.ended", "recovery.*"]`. An empty list selects all types. The
-    /// endpoint always gets `events.gap`, which reports missing events.
+    /// The types of events to send, such as `["session.ended", "recovery.*"]`. An empty list or `*` selects all events
+    /// of accounts. Add `fault.*` for the faults that Kindred detects. The endpoint always gets `events.gap`, which
+    /// reports missing events.
     #[serde(default)]
     pub types: Vec<String>,
 }

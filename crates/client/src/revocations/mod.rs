@@ -53,6 +53,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::{Status, Streaming};
 
 pub(crate) use self::details::FeedDetails;
+use crate::transport::stream_failures::StreamFailures;
 use crate::{Client, Error};
 
 pub use kindred_wire::pb::session::v1::{EndReason, Position};
@@ -192,7 +193,7 @@ pub struct Feed {
     empty_at: Instant,
     /// The shard whose staleness caused the last failover, and the number of such failovers in a row.
     stale_shard: Option<(u32, u32)>,
-    failures: u32,
+    failures: StreamFailures,
     /// End of the current backoff.
     resumes_at: Instant,
     last_error: Option<Status>,
@@ -219,7 +220,7 @@ impl Feed {
             received_at: now,
             empty_at: now,
             stale_shard: None,
-            failures: 0,
+            failures: StreamFailures::default(),
             resumes_at: now,
             last_error: None,
         }
@@ -388,7 +389,8 @@ impl Feed {
             }
         };
         if self.stream.is_some() {
-            (self.failures, self.last_error) = (0, None);
+            self.failures.record_message();
+            self.last_error = None;
         }
         Ok(Some(feed_event))
     }
@@ -434,7 +436,8 @@ impl Feed {
 
     /// Closes the stream and schedules a connection to the next node.
     pub(crate) fn fail_over(&mut self, status: Status) {
-        self.failures = self.failures.saturating_add(1);
+        self.failures.record_failure();
+        let failures = self.failures.since_stable;
         (self.stream, self.opening, self.remainder) = (None, None, None);
         if Reason::of(&status) == Some(Reason::InvalidRequest) {
             // The positions may be from another cluster. Without them the node sends snapshots, which only add.
@@ -443,8 +446,8 @@ impl Feed {
         self.node += 1;
         // Back off fully only once per pass over the nodes, so that the first node to recover is found within one
         // backoff.
-        let is_round_over = (self.failures as usize).is_multiple_of(self.client.channels.len());
-        self.resumes_at = Instant::now() + self.client.backoff(&status, if is_round_over { self.failures } else { 1 });
+        let is_round_over = (failures as usize).is_multiple_of(self.client.channels.len());
+        self.resumes_at = Instant::now() + self.client.backoff(&status, if is_round_over { failures } else { 1 });
         self.last_error = Some(status);
     }
 }

@@ -6,6 +6,7 @@ use kindred_wire::pb::admin::v1::admin_client::AdminClient;
 use kindred_wire::resend::resend_if_unsent;
 use tonic::{Status, Streaming};
 
+use crate::transport::stream_failures::StreamFailures;
 use crate::{Client, Error};
 
 const EXPORT_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -16,7 +17,7 @@ pub struct AccountExport {
     after: Option<pb::Cursor>,
     stream: Option<Streaming<pb::ExportAccountsReply>>,
     node: usize,
-    failures: u32,
+    failures: StreamFailures,
     includes_deleted: bool,
 }
 
@@ -28,7 +29,14 @@ impl Client {
 
     /// Exports all accounts after the cursor, or from the start if there is none.
     pub fn export_accounts(&self, after: Option<pb::Cursor>) -> AccountExport {
-        AccountExport { client: self.clone(), after, stream: None, node: 0, failures: 0, includes_deleted: true }
+        AccountExport {
+            client: self.clone(),
+            after,
+            stream: None,
+            node: 0,
+            failures: StreamFailures::default(),
+            includes_deleted: true,
+        }
     }
 
     /// Imports accounts that do not exist yet. Safe to retry with the same items and request ids.
@@ -84,7 +92,7 @@ impl AccountExport {
             let status = match step {
                 Ok(Some(reply)) if reply.done => return Ok(None),
                 Ok(Some(reply)) => {
-                    self.failures = 0;
+                    self.failures.record_message();
                     self.after.clone_from(&reply.cursor);
                     return Ok(Some(reply));
                 }

@@ -82,7 +82,8 @@ impl Client {
             ..Default::default()
         };
         let signers = [device.signing(Topic::NewTicket)];
-        let reply = self.signed(&signers, message, async |c, r| PairingClient::new(c).open_ticket(r).await).await?;
+        let call = self.with_metadata(async |c, r| PairingClient::new(c).open_ticket(r).await);
+        let reply = self.signed(&signers, message, call).await?;
         if let Some(ticket) = TicketId::from_slice(&reply.ticket) {
             device.copy_nonce_to_ticket(&Topic::NewTicket, &ticket);
         }

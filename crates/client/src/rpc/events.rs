@@ -5,6 +5,7 @@ use kindred_wire::pb::events::v1::events_client::EventsClient;
 use kindred_wire::resend::resend_if_unsent;
 use tonic::{Status, Streaming};
 
+use crate::transport::stream_failures::StreamFailures;
 use crate::{Client, Error};
 
 /// A stream of all accounts' events, which resumes on another node after a failure.
@@ -13,14 +14,14 @@ pub struct EventWatch {
     request: pb::WatchEventsRequest,
     stream: Option<Streaming<pb::WatchEventsReply>>,
     node: usize,
-    failures: u32,
+    failures: StreamFailures,
 }
 
 impl Client {
     /// Watches the events of all accounts, from the cursor or the time in `request`, or else from the first call
     /// of [`EventWatch::next`].
     pub fn watch_events(&self, request: pb::WatchEventsRequest) -> EventWatch {
-        EventWatch { client: self.clone(), request, stream: None, node: 0, failures: 0 }
+        EventWatch { client: self.clone(), request, stream: None, node: 0, failures: StreamFailures::default() }
     }
 
     /// Returns the progress of each webhook endpoint, ordered by name.
@@ -64,7 +65,7 @@ impl EventWatch {
             let step = tokio::time::timeout(self.client.retry_policy.attempt, self.read()).await;
             let status = match step.unwrap_or_else(|_| Err(Status::deadline_exceeded("the event stream is silent"))) {
                 Ok(reply) => {
-                    self.failures = 0;
+                    self.failures.record_message();
                     self.request.cursor.clone_from(&reply.cursor);
                     return Ok(reply);
                 }

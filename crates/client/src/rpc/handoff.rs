@@ -11,6 +11,7 @@ use kindred_wire::pb::handoff::v1::{self as pb, HandoffStatus, State};
 use kindred_wire::resend::resend_if_unsent;
 use tonic::{Status, Streaming};
 
+use crate::transport::stream_failures::StreamFailures;
 use crate::{Client, Error, LinkedDevice, RESIGNS_MAX};
 
 /// Silence after which a watch resumes on another node.
@@ -138,7 +139,7 @@ impl Client {
             node: 0,
             last: None,
             stale: 0,
-            failures: 0,
+            failures: StreamFailures::default(),
         }
     }
 }
@@ -158,7 +159,7 @@ pub struct HandoffWatch {
     last: Option<HandoffStatus>,
     /// Consecutive NONCE_STALE refusals.
     stale: u32,
-    failures: u32,
+    failures: StreamFailures,
 }
 
 impl HandoffWatch {
@@ -171,7 +172,8 @@ impl HandoffWatch {
         loop {
             let failure = match self.receive().await {
                 Ok(reply) => {
-                    (self.stale, self.failures) = (0, 0);
+                    self.stale = 0;
+                    self.failures.record_message();
                     let status = required(reply.status)?;
                     // A watch that resumes during an outage does not know the state.
                     self.last = Some(match self.last.take() {

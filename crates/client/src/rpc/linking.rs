@@ -2,6 +2,7 @@
 
 use kindred_wire::caller::{CONFIRM_INCIDENT_METADATA, LOGIN_AGE_METADATA};
 use kindred_wire::calls::RpcChannel;
+use kindred_wire::labels::LABELS_METADATA;
 use kindred_wire::pb::admin::v1 as pb;
 use kindred_wire::pb::admin::v1::linking_client::LinkingClient;
 use tonic::Request;
@@ -18,7 +19,7 @@ impl Client {
         self
     }
 
-    /// Adds the confirmation, the age of the login and the app, if they are set, to each attempt of `call`.
+    /// Adds the confirmation, the age of the login, the app and the labels, if they are set, to each attempt of `call`.
     pub(crate) fn with_metadata<Req, F, C: Fn(RpcChannel, Request<Req>) -> F>(
         &self,
         call: C,
@@ -26,6 +27,7 @@ impl Client {
         let confirmed = self.confirmed_incident;
         let login_age_ms = self.login_age_ms;
         let app = self.app.clone();
+        let labels = self.labels.clone();
         move |channel, message| {
             let mut request = Request::new(message);
             if let Some(id) = confirmed {
@@ -35,6 +37,9 @@ impl Client {
                 request.metadata_mut().insert(LOGIN_AGE_METADATA, age_ms.into());
             }
             app.iter().for_each(|app| app.add_to(request.metadata_mut()));
+            if let Some(labels) = &labels {
+                request.metadata_mut().insert(LABELS_METADATA, labels.clone());
+            }
             call(channel, request)
         }
     }
@@ -57,6 +62,11 @@ impl Client {
     /// Opens an incident for the cluster or a region.
     pub async fn open_incident(&self, request: pb::OpenIncidentRequest) -> Result<pb::OpenIncidentReply, Error> {
         self.call(request, async |c, r| LinkingClient::new(c).open_incident(r).await).await
+    }
+
+    /// Posts a public update to an open incident. It needs cluster version 4.
+    pub async fn update_incident(&self, request: pb::UpdateIncidentRequest) -> Result<pb::UpdateIncidentReply, Error> {
+        self.call(request, async |c, r| LinkingClient::new(c).update_incident(r).await).await
     }
 
     /// Closes an incident.

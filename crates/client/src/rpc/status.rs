@@ -3,6 +3,7 @@
 use kindred_core::id::{AccountId, TicketId};
 use kindred_wire::convert;
 use kindred_wire::pb::status::v1 as pb;
+use kindred_wire::pb::status::v1::gateways_client::GatewaysClient;
 use kindred_wire::pb::status::v1::inspection_client::InspectionClient;
 use kindred_wire::pb::status::v1::status_client::StatusClient;
 
@@ -30,6 +31,11 @@ impl Client {
         self.call(message, async |c, r| InspectionClient::new(c).get_pairings(r).await).await
     }
 
+    /// Returns the public gateways and the offsets of the nodes' clocks. Operators only.
+    pub async fn list_gateways(&self) -> Result<pb::ListGatewaysReply, Error> {
+        self.call(pb::ListGatewaysRequest {}, async |c, r| GatewaysClient::new(c).list_gateways(r).await).await
+    }
+
     /// Returns the state of the service in plain language.
     pub async fn health_summary(&self) -> Result<pb::GetSummaryReply, Error> {
         self.call(pb::GetSummaryRequest {}, async |c, r| StatusClient::new(c).get_summary(r).await).await
@@ -37,7 +43,7 @@ impl Client {
 
     /// Returns the most likely cause of the failure that `report` describes.
     pub async fn diagnose(&self, report: pb::DiagnoseRequest) -> Result<pb::DiagnoseReply, Error> {
-        self.call(report, async |c, r| StatusClient::new(c).diagnose(r).await).await
+        self.call(report, self.with_metadata(async |c, r| StatusClient::new(c).diagnose(r).await)).await
     }
 
     /// Returns a ticket's state and what it is waiting for. Operators only.

@@ -3,3 +3,4 @@
 pub(crate) mod approval_batcher;
 pub(crate) mod nonces;
 pub(crate) mod retries;
+pub(crate) mod stream_failures;

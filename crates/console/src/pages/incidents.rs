@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use http::Uri;
-use kindred_wire::pb::admin::v1::Incident;
+use kindred_wire::pb::admin::v1::{Incident, PostedUpdate};
 
 use super::author;
 use crate::nodes::Nodes;
@@ -35,11 +35,17 @@ pub(super) async fn page(State(nodes): State<Arc<Nodes>>, uri: Uri) -> Page {
         page.push(Section::new("Open incidents").with(Empty { text, command: "kindred ctl incident open --help" }));
     }
     for incident in open {
-        page.push(open_section(incident));
+        page.push(open_section(incident, &linking.incident_updates));
     }
     let labels = ["Incident", "Scope", "Message", "Opened", "Closed", "Lasted", "Closing note"];
-    let table = Table::new("Closed incidents", labels, closed.into_iter().map(closed_row));
+    let table = Table::new("Closed incidents", labels, closed.iter().copied().map(closed_row));
     page.push(Section::new("Closed incidents").with(table.or_empty("No incident has been closed yet.")));
+    for incident in closed {
+        if linking.incident_updates.iter().any(|update| update.incident == incident.id) {
+            let table = updates_table(incident, &linking.incident_updates);
+            page.push(Section::new(&format!("Updates to closed incident {}", incident.id)).with(table));
+        }
+    }
     page
 }
 
@@ -49,7 +55,7 @@ pub(super) fn notice(id: u64, region: &str, message: &str) -> Notice {
     Notice::new(Tone::Warning, &title, message).link("See incidents", "/incidents")
 }
 
-fn open_section(incident: &Incident) -> Section {
+fn open_section(incident: &Incident, updates: &[PostedUpdate]) -> Section {
     let opened = incident.opened.clone().unwrap_or_default();
     let throttle = format!("{} per second and node", count(incident.tickets_per_second.into(), "new ticket"));
     let facts = Facts::default()
@@ -61,6 +67,14 @@ fn open_section(incident: &Incident) -> Section {
         .hint(EFFECTS)
         .with(Notice::new(Tone::Warning, "Message to users", &incident.message))
         .with(facts)
+        .with(updates_table(incident, updates).or_empty("No update has been posted."))
+}
+
+/// Newest first.
+fn updates_table(incident: &Incident, all: &[PostedUpdate]) -> Table {
+    let updates = all.iter().rev().filter(|it| it.incident == incident.id).filter_map(|it| it.event.as_ref());
+    let rows = updates.map(|it| [Cell::time(it.wall_ms).note(format!("by {}", author(it))), Cell::text(&it.note)]);
+    Table::new("Updates", ["Posted", "Update to users"], rows)
 }
 
 fn closed_row(incident: &Incident) -> [Cell; 7] {

@@ -1,56 +1,82 @@
-//! The overview: the service's condition, open incidents, nodes, balance, shards and leaders.
+//! The overview: open faults, the service's condition, incidents, gateways, nodes, balance, shards and leaders.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::extract::State;
 use http::Uri;
+use kindred_cli::health::answer::{Answer, Scope, span};
+use kindred_cli::health::capitalized;
+use kindred_cli::health::success::journeys;
 use kindred_cli::topology::balance::{Balance, copying_to, pending_move};
+use kindred_cli::topology::status::gateways::{clock_offset, findings};
 use kindred_cli::topology::{self, Tolerance, has_leader};
 use kindred_health::limits::WINDOW_SECONDS_DEFAULT;
-use kindred_health::merge::total;
 use kindred_health::snapshot::Snapshot;
+use kindred_health::steps::Journey;
 use kindred_wire::pb::admin::v1::{
     GetClusterStatusReply, GetLinkingReply, GetTopologyReply, NodeStanding, NodeState, RolloutState, ShardStanding,
 };
 use kindred_wire::pb::status::v1::{Condition, GetSummaryReply};
 
-use super::health::{outcomes, segments};
+use super::health::answer;
 use super::{incidents, rollouts};
-use crate::nodes::Nodes;
+use crate::nodes::{Nodes, is_unimplemented};
 use crate::view::Tone;
 use crate::view::blocks::{Figure, Figures, Notice};
 use crate::view::page::{Page, Section};
 use crate::view::table::{Cell, Table};
-use crate::view::text::{count, duration, percent, sentence, share};
+use crate::view::text::{count, sentence, share};
 
 pub(super) async fn page(State(nodes): State<Arc<Nodes>>, uri: Uri) -> Page {
-    let (summary, health, linking, status) =
-        tokio::join!(nodes.summary(), nodes.health(WINDOW_SECONDS_DEFAULT), nodes.linking(), nodes.cluster_status());
+    let gateways = nodes.read(|client| async move { client.list_gateways().await });
+    let health = nodes.health(WINDOW_SECONDS_DEFAULT);
+    let (summary, health, linking, status, gateways) =
+        tokio::join!(nodes.summary(), health, nodes.linking(), nodes.cluster_status(), gateways);
     let mut page = Page::live("Overview", &uri);
+    if let Ok(snapshot) = &health {
+        push_faults(&mut page, snapshot);
+    }
     page.push(summary.map_or_else(|error| Notice::failed("the service's condition", &error), condition));
     let [reachable, led] = match status.as_ref().ok().and_then(|status| status.topology.as_ref()) {
         Some(topology) => cluster_figures(topology),
         None => ["Nodes reachable", "Shards with a leader"].map(Figure::unknown),
     };
-    let success = health.as_ref().map_or_else(|_| Figure::unknown("Link success"), success_figure);
+    let success = health.as_ref().map_or_else(|_| Figure::unknown(Journey::Linking.title()), success_figure);
     let policy = linking.as_ref().map_or_else(|_| Figure::unknown("Linking policy"), policy_figure);
     page.push(Figures { figures: vec![success, reachable, led, policy] });
     for incident in linking.iter().flat_map(|linking| &linking.incidents).filter(|incident| incident.closed.is_none()) {
         page.push(incidents::notice(incident.id, &incident.region, &incident.message));
     }
-    if let Ok(snapshot) = &health {
-        for anomaly in &snapshot.anomalies {
-            page.push(outcomes::notice(anomaly).link("See pairing health", "/health"));
-        }
-        if !snapshot.nodes_missing.is_empty() {
-            page.push(Notice::nodes_missing(&snapshot.nodes_missing));
-        }
+    if let Ok(snapshot) = &health
+        && !snapshot.nodes_missing.is_empty()
+    {
+        page.push(Notice::nodes_missing(&snapshot.nodes_missing));
+    }
+    for finding in gateways.iter().flat_map(findings) {
+        page.push(Notice::new(Tone::Warning, &capitalized(&finding.message), &finding.next_step.replace('`', "")));
+    }
+    match &gateways {
+        Ok(list) => page.push(super::gateways::section(list)),
+        Err(error) if is_unimplemented(error) => {}
+        Err(error) => page.push(Section::new("Gateways").with(Notice::failed("the gateways", error))),
     }
     match &status {
-        Ok(status) => push_cluster(&mut page, status),
+        Ok(status) => push_cluster(&mut page, status, &gateways.unwrap_or_default().node_clock_offsets_ms),
         Err(error) => page.push(Section::new("Nodes and shards").with(Notice::failed("the cluster's status", error))),
     }
     page
+}
+
+fn push_faults(page: &mut Page, snapshot: &Snapshot) {
+    let answer = Answer::new(snapshot, Scope::Present);
+    if answer.fault.is_some() || answer.anomaly.is_some() {
+        page.push(answer::lead(&answer));
+    }
+    for fault in answer.other_faults.iter().filter(|fault| fault.is_open()) {
+        let title = format!("{}, {}", fault.cause, span(fault, snapshot.taken_at_ms));
+        page.push(Notice::new(Tone::Warning, &title, &fault.next_step.replace('`', "")));
+    }
 }
 
 fn condition(summary: GetSummaryReply) -> Notice {
@@ -60,14 +86,12 @@ fn condition(summary: GetSummaryReply) -> Notice {
         Condition::Outage => (Tone::Bad, "Outage"),
         Condition::Unspecified => (Tone::Neutral, "Little traffic"),
     };
-    Notice::new(tone, title, &summary.message)
+    Notice::new(tone, title, &summary.message).link("See pairing health", "/health")
 }
 
 fn success_figure(snapshot: &Snapshot) -> Figure {
-    let all = total(&snapshot.segments);
-    let window = duration(u64::from(snapshot.window_seconds) * 1000);
-    let note = format!("{} in {window}", count(all.attempts(), "attempt"));
-    Figure::new("Link success", &percent(all.linked, all.attempts()), &note, segments::tone(&all))
+    let [linking, ..] = journeys(snapshot);
+    answer::figure(snapshot, &linking)
 }
 
 fn policy_figure(linking: &GetLinkingReply) -> Figure {
@@ -103,7 +127,7 @@ fn cluster_figures(topology: &GetTopologyReply) -> [Figure; 2] {
     ]
 }
 
-fn push_cluster(page: &mut Page, status: &GetClusterStatusReply) {
+fn push_cluster(page: &mut Page, status: &GetClusterStatusReply, clocks: &BTreeMap<String, i64>) {
     let Some(topology) = &status.topology else { return };
     if status.is_stale {
         page.push(Notice::stale("the metadata shard"));
@@ -111,8 +135,12 @@ fn push_cluster(page: &mut Page, status: &GetClusterStatusReply) {
     let mut nodes: Vec<_> = topology.nodes.iter().collect();
     nodes.sort_by_key(|node| !is_unreachable(node));
     let largest = nodes.iter().map(|node| node.bytes).max().unwrap_or_default();
-    let labels = ["Node", "Status", "Region", ">Leading", ">Voting", ">Replicas", "Size", "Release"];
-    let table = Table::new("Nodes", labels, nodes.into_iter().map(|node| node_row(node, status, largest)));
+    let labels = ["Node", "Status", "Region", ">Leading", ">Voting", ">Replicas", "Size", "Clock", "Release"];
+    let table = Table::new(
+        "Nodes",
+        labels,
+        nodes.into_iter().map(|node| node_row(node, status, largest, clocks.get(&node.name).copied())),
+    );
     page.push(Section::new("Nodes").hint(&format!("Cluster version {}", status.cluster_version)).with(table));
     page.push(balance_section(topology));
 
@@ -150,7 +178,12 @@ fn balance_section(cluster: &GetTopologyReply) -> Section {
     Section::new("Balance").hint(&sentence(&balance.to_string())).with(table.or_empty("Nothing is moving."))
 }
 
-fn node_row(node: &NodeStanding, status: &GetClusterStatusReply, largest_bytes: u64) -> [Cell; 8] {
+fn node_row(
+    node: &NodeStanding,
+    status: &GetClusterStatusReply,
+    largest_bytes: u64,
+    clock_offset_ms: Option<i64>,
+) -> [Cell; 9] {
     let details = status.nodes.iter().find(|details| details.name == node.name).cloned().unwrap_or_default();
     let state = topology::node_state(node);
     let badge = match node.state() {
@@ -168,6 +201,7 @@ fn node_row(node: &NodeStanding, status: &GetClusterStatusReply, largest_bytes: 
         Cell::text(node.votes),
         Cell::text(node.replicas),
         Cell::text(topology::size(node.bytes)).meter(Tone::Neutral, share(node.bytes, largest_bytes)),
+        Cell::text(clock_offset_ms.map(clock_offset).unwrap_or_default()),
         Cell::text(&details.version).note(&details.commit),
     ]
 }

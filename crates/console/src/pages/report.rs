@@ -1,25 +1,27 @@
 //! The incident report: the evidence for a post-mortem, in one file.
 
-use kindred_cli::output::{thousands, timestamp};
-use kindred_health::merge::total;
-use kindred_health::outcome::{Outcome, sum};
+use kindred_cli::health::answer::{Answer, Scope};
+use kindred_cli::health::breakdown::{breakdown, leading_dimension};
+use kindred_cli::health::timeline::period;
+use kindred_cli::health::{dimension, percent};
+use kindred_cli::output::timestamp;
 use kindred_health::snapshot::Snapshot;
 use kindred_wire::pb::admin::v1::{GetLinkingReply, Rollout};
 
-use super::health::{outcomes, push_reasons, segments};
+use super::health::{answer, tables};
 use super::{STYLE, rollouts, timeline};
-use crate::view::Tone;
-use crate::view::blocks::{Facts, Figure, Figures, Notice};
+use crate::limits::DIMENSIONS_MAX;
+use crate::view::blocks::{Details, Facts, Notice};
 use crate::view::page::{Page, Section};
 use crate::view::table::Cell;
-use crate::view::text::{count, percent};
-use crate::view::trend::{self, Trend};
 
 /// Returns an HTML page about the period of `history`. It loads nothing and names no account.
 pub fn incident_report(incident: Option<u64>, history: &Snapshot, linking: &GetLinkingReply) -> String {
-    let period = history.taken_at_ms.saturating_sub(1_000 * u64::from(history.window_seconds))..history.taken_at_ms;
+    let period = period(history);
     let title = incident.map_or_else(|| "Incident report".to_owned(), |id| format!("Report on incident {id}"));
     let mut page = Page::standalone(&title, STYLE);
+    let answer = Answer::new(history, Scope::History);
+    page.push(answer::lead(&answer));
     let facts = Facts::default()
         .with("From", Cell::text(timestamp(period.start)))
         .with("Until", Cell::text(timestamp(period.end)))
@@ -31,17 +33,13 @@ pub fn incident_report(incident: Option<u64>, history: &Snapshot, linking: &GetL
     if linking.is_stale {
         page.push(Notice::stale("the metadata shard"));
     }
-    page.push(figures(history));
-    let hint = "The groups in which an outcome was unusually frequent.";
-    page.push(Section::new("Affected segments").hint(hint).with(timeline::anomalies(&history.anomalies)));
-    page.push(Section::new("Timeline").with(timeline::events(&period, &history.anomalies, linking)));
-    page.push(Section::new("Links").with(Trend::new(history, trend::LINKS)));
-    page.push(Section::new("Handoffs").half().with(Trend::new(history, trend::HANDOFFS)));
-    page.push(Section::new("Sessions ended").half().with(Trend::new(history, trend::SIGN_OUTS)));
-    page.push(outcomes::rates(history));
-    page.push(outcomes::sign_outs(history));
-    segments::breakdowns(history, None).into_iter().for_each(|section| page.push(section));
-    push_reasons(&mut page, &total(&history.segments));
+    answer::push_evidence(&mut page, history, &answer);
+    page.push(Section::new("Timeline").with(timeline::events(history, linking)));
+    page.push(Section::new("Steps").hint(tables::STEPS_HINT).with(tables::steps(history, &[])));
+    page.push(groups(history, &answer));
+    if !history.anomalies.is_empty() {
+        page.push(Section::new("Anomalies").with(timeline::anomalies(&history.anomalies)));
+    }
     page.push(Section::new("Operator actions").with(timeline::operator_actions(&history.operator_actions)));
 
     let is_in_period = |(index, rollout): &(usize, &Rollout)| {
@@ -57,22 +55,21 @@ pub fn incident_report(incident: Option<u64>, history: &Snapshot, linking: &GetL
     page.to_html()
 }
 
-fn figures(history: &Snapshot) -> Figures {
-    let all = total(&history.segments);
-    let of = |label, outcome: Outcome, noun| {
-        let is_unusual = history.anomalies.iter().any(|anomaly| anomaly.outcome == outcome);
-        let bad = outcome.count(&all);
-        let total = outcome.total(&all);
-        let note = format!("{} of {}", percent(bad, total), count(total, noun));
-        Figure::new(label, &thousands(bad), &note, if is_unusual { Tone::Bad } else { Tone::Neutral })
-    };
-    let is_wave = history.anomalies.iter().any(|anomaly| anomaly.outcome == Outcome::SignedOut);
-    let ended = thousands(sum(history.sign_outs.values().copied()));
-    let figures = vec![
-        of("Failed links", Outcome::LinkFailed, "attempt"),
-        of("Unfinished scans", Outcome::ScanUnfinished, "scan"),
-        of("Stalled handoffs", Outcome::HandoffStalled, "handoff"),
-        Figure::new("Sessions ended", &ended, "by reason below", if is_wave { Tone::Bad } else { Tone::Neutral }),
-    ];
-    Figures { figures }
+/// Unfolds the leading dimension, and leaves out the others that have only one value.
+fn groups(history: &Snapshot, answer: &Answer<'_>) -> Section {
+    let leading = leading_dimension(history, answer);
+    let mut names = dimension::present(history);
+    names.sort_by_key(|name| *name != leading);
+    let mut section = Section::new("Groups").hint(tables::GROUPS_HINT);
+    for name in names.iter().take(DIMENSIONS_MAX) {
+        let rows = breakdown(history, std::slice::from_ref(name), &[]);
+        let is_open = *name == leading;
+        let Some(worst) = rows.first().filter(|_| is_open || rows.len() > 1) else { continue };
+        let mut summary = format!("By {}", dimension::title(name));
+        if worst.share.is_some_and(|share| share < 1.0) {
+            summary += &format!(": worst is {}, at {}", worst.name, percent(worst.share));
+        }
+        section = section.with(Details { summary, is_open, table: tables::groups(&rows, |_| String::new()) });
+    }
+    section
 }

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use http::Uri;
+use kindred_cli::health::capitalized;
 use kindred_core::limits::{CODE_TICKET_TTL_MS, CODE_TRIES_MAX, QR_TICKET_TTL_MS};
 use kindred_health::guardrail::REFUSED_SHARE_MAX;
 use kindred_health::outcome::Outcome;
 use kindred_wire::pb::admin::v1::{LinkingPolicy, Rollout, RolloutProgress, RolloutStage, RolloutState, StepUp};
 
-use super::health::outcomes::title;
 use super::{author, incidents};
 use crate::nodes::Nodes;
 use crate::view::Tone;
@@ -142,7 +142,9 @@ fn with_progress(mut section: Section, progress: &RolloutProgress) -> Section {
     bars.push(guardrail);
     let outcomes = progress.outcomes.iter().map(|it| {
         let rate = |count, total| Cell::text(percent(count, total)).note(format!("{count} of {total}"));
-        let name = Cell::name(Outcome::from_name(&it.outcome).map_or_else(|| it.outcome.clone(), title));
+        let name = Cell::name(
+            Outcome::from_name(&it.outcome).map_or_else(|| it.outcome.clone(), |it| capitalized(it.title())),
+        );
         [name, rate(it.candidate_count, it.candidate_total), rate(it.control_count, it.control_total)]
     });
     let outcomes = Table::new("Other outcomes", ["Other outcome", ">Candidate", ">Control"], outcomes);

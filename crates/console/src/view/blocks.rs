@@ -8,7 +8,7 @@ use kindred_client::Error;
 use kindred_wire::reason::Reason;
 
 use super::Tone;
-use super::table::Cell;
+use super::table::{Cell, Table};
 use crate::nodes::is_unimplemented;
 
 pub(crate) struct Link {
@@ -64,6 +64,27 @@ impl Notice {
         let text = format!("No answer from {}. The calls served there are not counted.", nodes.join(", "));
         Self::new(Tone::Warning, "The figures are incomplete", &text)
     }
+}
+
+/// The answer with which a page begins.
+#[derive(Template)]
+#[template(path = "lead.html")]
+pub(crate) struct Lead {
+    pub(crate) tone: Tone,
+    pub(crate) standing: String,
+    pub(crate) headline: String,
+    pub(crate) detail: String,
+    /// Text between backticks is shown as code.
+    pub(crate) next_step: String,
+}
+
+/// A table that the reader can unfold.
+#[derive(Template)]
+#[template(path = "details.html")]
+pub(crate) struct Details {
+    pub(crate) summary: String,
+    pub(crate) is_open: bool,
+    pub(crate) table: Table,
 }
 
 /// A subheading within a section.

@@ -58,6 +58,10 @@ impl Page {
         Self { title: title.to_owned(), inline_style, ..Self::default() }
     }
 
+    pub(crate) fn is_standalone(&self) -> bool {
+        !self.inline_style.is_empty()
+    }
+
     pub(crate) fn push(&mut self, block: impl Template) {
         self.blocks.push(html(&block));
     }
@@ -80,8 +84,9 @@ pub(crate) struct Section {
     badge: String,
     tone: Tone,
     hint: String,
-    /// Takes half of the width of a wide screen.
-    is_half: bool,
+    /// Its tables keep their columns on a phone.
+    has_narrow_tables: bool,
+    anchor: &'static str,
     /// HTML from other templates.
     blocks: Vec<String>,
 }
@@ -99,8 +104,12 @@ impl Section {
         Self { hint: hint.to_owned(), ..self }
     }
 
-    pub(crate) fn half(self) -> Self {
-        Self { is_half: true, ..self }
+    pub(crate) fn narrow_tables(self) -> Self {
+        Self { has_narrow_tables: true, ..self }
+    }
+
+    pub(crate) fn anchor(self, anchor: &'static str) -> Self {
+        Self { anchor, ..self }
     }
 
     pub(crate) fn with(mut self, block: impl Template) -> Self {

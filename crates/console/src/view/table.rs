@@ -5,7 +5,7 @@ use kindred_cli::output::{thousands, timestamp};
 use kindred_core::id::hex;
 
 use super::Tone;
-use super::charts::{SmallFunnel, length};
+use super::charts::length;
 use crate::limits::ROWS_MAX;
 
 /// A value in a table or in a list of facts.
@@ -23,7 +23,6 @@ pub(crate) struct Cell {
     href: String,
     /// Length of a bar under the text.
     meter: String,
-    funnel: Option<SmallFunnel>,
 }
 
 impl Cell {
@@ -61,8 +60,12 @@ impl Cell {
         Self { style: "badge", tone, ..Self::text(text) }
     }
 
-    pub(crate) fn funnel(funnel: SmallFunnel) -> Self {
-        Self { funnel: Some(funnel), ..Self::default() }
+    pub(crate) fn lines(lines: &[String]) -> Self {
+        Self { style: "code lines", ..Self::text(lines.join("\n")) }
+    }
+
+    fn is_blank(&self) -> bool {
+        self.text == "–" && self.note.is_empty()
     }
 
     pub(crate) fn note(self, note: impl ToString) -> Self {

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use kindred_cli::output::thousands;
+pub(crate) use kindred_cli::health::count;
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -30,17 +30,7 @@ pub(crate) fn share(part: u64, whole: u64) -> f64 {
 
 /// Formats a share. Only none is 0% and only all is 100%.
 pub(crate) fn percent(part: u64, whole: u64) -> String {
-    match part {
-        _ if whole == 0 => "–".to_owned(),
-        0 => "0%".to_owned(),
-        _ if part >= whole => "100%".to_owned(),
-        _ => format!("{:.1}%", (share(part, whole) * 100.0).clamp(0.1, 99.9)),
-    }
-}
-
-/// Formats `1 attempt` or `1,200 attempts`.
-pub(crate) fn count(number: u64, noun: &str) -> String {
-    format!("{} {noun}{}", thousands(number), if number == 1 { "" } else { "s" })
+    if whole == 0 { "–".to_owned() } else { kindred_cli::health::percent(Some(share(part, whole))) }
 }
 
 /// Formats a duration without zero parts: `250 ms`, `4 s`, `5 min`.

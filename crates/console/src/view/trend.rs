@@ -1,106 +1,174 @@
-//! Charts of counts over time.
+//! The chart of success over time, with the usual level, the fault's span, markers, and the number of users below.
+
+use std::ops::Range;
 
 use askama::Template;
-use kindred_cli::output::{thousands, timestamp};
-use kindred_health::outcome::sum;
-use kindred_health::snapshot::{Interval, Snapshot};
+use kindred_cli::health::series::{Point, SMOOTHED_INTERVALS_MAX, Series};
+use kindred_cli::health::timeline::{Event, clock};
+use kindred_cli::health::{count, percent};
+use kindred_cli::output::thousands;
 
-use super::charts::Rect;
+use super::charts::{length, position};
 use super::text::{duration, share};
-use crate::limits::ROWS_MAX;
 
-/// One count in a chart. The layers are stacked, except that the one of class [`BACKDROP`] stands behind them.
-pub(crate) struct Layer {
-    class: &'static str,
-    label: &'static str,
-    count: fn(&Interval) -> u64,
+/// Changes within this share of the width have one marker, so that the numbers do not overlap on a phone.
+const MARKER_GAP: f64 = 0.05;
+
+#[derive(Clone)]
+struct Dot {
+    x: String,
+    y: String,
 }
 
-const BACKDROP: &str = "opened";
+struct Line {
+    from: Dot,
+    to: Dot,
+}
 
-pub(crate) const LINKS: &[Layer] = &[
-    Layer { class: BACKDROP, label: "Opened", count: |at| at.opened },
-    Layer { class: "linked", label: "Linked", count: |at| at.linked },
-    Layer { class: "failed", label: "Failed", count: |at| at.failed },
-    Layer { class: "unfinished", label: "Denied or never approved", count: |at| at.unfinished },
-];
-pub(crate) const HANDOFFS: &[Layer] = &[
-    Layer { class: "linked", label: "Complete", count: |at| at.history_complete },
-    Layer { class: "failed", label: "Stalled or failed", count: |at| at.history_failed },
-];
-pub(crate) const SIGN_OUTS: &[Layer] =
-    &[Layer { class: "unfinished", label: "Sessions ended", count: |at| at.sign_outs }];
+struct Span {
+    x: String,
+    width: String,
+}
 
 struct Column {
     description: String,
-    rects: Vec<Rect>,
+    span: Span,
+    /// The tops of two bars, which the chart clips at its bottom.
+    users_y: String,
+    lost_y: String,
+}
+
+struct Marker {
+    x: String,
+    text: String,
+    more: usize,
 }
 
 #[derive(Template)]
 #[template(path = "trend.html")]
 pub(crate) struct Trend {
+    title: &'static str,
     description: String,
-    layers: &'static [Layer],
+    lines: Vec<Line>,
+    usual_y: Option<String>,
+    usual: String,
+    fault: Option<Span>,
+    markers: Vec<Marker>,
     columns: Vec<Column>,
     top: String,
     interval: String,
-    start: String,
-    end: String,
+    times: [String; 3],
 }
 
 impl Trend {
-    pub(crate) fn new(snapshot: &Snapshot, layers: &'static [Layer]) -> Self {
-        let series = &snapshot.series[snapshot.series.len().saturating_sub(ROWS_MAX)..];
-        let gaps = series.windows(2).map(|pair| pair[0].age_seconds.abs_diff(pair[1].age_seconds));
-        // The newest interval may be shorter than the others.
-        let step = u64::from(gaps.max().unwrap_or(snapshot.window_seconds));
-        let height = |point: &Interval, is_backdrop: bool| {
-            sum(layers.iter().filter(|it| (it.class == BACKDROP) == is_backdrop).map(|it| (it.count)(point)))
+    pub(crate) fn new(series: &Series, events: &[Event], period: &Range<u64>) -> Self {
+        let span = |part: &Range<u64>, filled: f64| {
+            let left = place(part.start, period);
+            Span { x: position(left), width: position((place(part.end, period) - left) * filled) }
         };
-        let top = series.iter().map(|at| height(at, true).max(height(at, false))).max().unwrap_or_default().max(1);
-        let width = 1.0 / series.len().max(1) as f64;
-        let time = |age_seconds: u32| timestamp(snapshot.taken_at_ms.saturating_sub(1_000 * u64::from(age_seconds)));
-        let describe = |points: &[Interval]| {
-            let words = layers.iter().map(|it| format!("{}: {}", it.label, sum(points.iter().map(it.count))));
-            words.collect::<Vec<_>>().join(", ")
+        let top = series.points.iter().map(|point| point.users).max().unwrap_or_default();
+        let column = |point: &Point| Column {
+            description: format!(
+                "Up to {}: lost {} of {}",
+                clock(point.period.end, period.end),
+                point.lost,
+                count(point.users, "user")
+            ),
+            span: span(&point.period, 0.85),
+            users_y: position(1.0 - share(point.users, top)),
+            lost_y: position(1.0 - share(point.lost, top)),
         };
-        let column = |(index, point): (usize, &Interval)| {
-            let place = ((index as f64 + 0.1) * width, width * 0.8);
-            let mut base = 0.0;
-            let rects = layers.iter().map(|layer| {
-                let height = share((layer.count)(point), top);
-                let rect = Rect::column(layer.class, place, base, height);
-                base += if layer.class == BACKDROP { 0.0 } else { height };
-                rect
-            });
-            let description = format!("Up to {}. {}", time(point.age_seconds), describe(std::slice::from_ref(point)));
-            Column { description, rects: rects.collect() }
-        };
+        let fault = series.fault.as_ref().map(|fault| Span {
+            width: length(place(fault.end, period) - place(fault.start, period)),
+            ..span(fault, 1.0)
+        });
+        let shares = || series.points.iter().filter_map(|point| point.share);
+        let interval_ms = series.points.iter().map(|point| point.period.end.saturating_sub(point.period.start)).max();
         Self {
-            description: format!("Over time. {}", describe(series)),
-            layers,
-            columns: series.iter().enumerate().map(column).collect(),
+            title: series.title,
+            description: format!(
+                "Lowest {}, latest {}",
+                percent(shares().reduce(f64::min)),
+                percent(shares().next_back())
+            ),
+            lines: lines(&series.points, period),
+            usual_y: series.usual.map(|usual| position(1.0 - usual)),
+            usual: percent(series.usual),
+            fault,
+            markers: markers(events, period),
+            columns: series.points.iter().filter(|point| point.users > 0).map(column).collect(),
             top: thousands(top),
-            interval: duration(step * 1000),
-            start: time(snapshot.window_seconds),
-            end: time(0),
+            interval: duration(interval_ms.unwrap_or_default()),
+            times: [period.start, period.start.midpoint(period.end), period.end].map(|ms| clock(ms, period.end)),
         }
     }
 }
 
+/// A time as a share of the chart's width.
+fn place(wall_ms: u64, period: &Range<u64>) -> f64 {
+    share(wall_ms.saturating_sub(period.start), period.end - period.start)
+}
+
+/// Joins each point to the one before it. A long time without users stays a gap.
+fn lines(points: &[Point], period: &Range<u64>) -> Vec<Line> {
+    let dot = |point: &Point| {
+        let x = position(place(point.period.start.midpoint(point.period.end), period));
+        point.share.map(|share| Dot { x, y: position(1.0 - share) })
+    };
+    let line = |(index, point): (usize, &Point)| {
+        let to = dot(point)?;
+        let from = points[..index].iter().rev().take(SMOOTHED_INTERVALS_MAX).find_map(dot);
+        Some(Line { from: from.unwrap_or_else(|| to.clone()), to })
+    };
+    points.iter().enumerate().filter_map(line).collect()
+}
+
+fn markers(events: &[Event], period: &Range<u64>) -> Vec<Marker> {
+    let mut markers = Vec::<Marker>::new();
+    let mut last_x = 0.0;
+    for event in events.iter().filter(|event| event.kind.is_change() && period.contains(&event.wall_ms)) {
+        let x = place(event.wall_ms, period);
+        match markers.last_mut() {
+            Some(marker) if x - last_x < MARKER_GAP => marker.more += 1,
+            _ => {
+                let text = format!("{} {}", clock(event.wall_ms, period.end), event.text);
+                markers.push(Marker { x: position(x), text, more: 0 });
+                last_x = x;
+            }
+        }
+    }
+    markers
+}
+
 #[cfg(test)]
 mod tests {
+    use kindred_cli::health::answer::{Answer, Scope};
+    use kindred_cli::health::timeline::{events, period};
+    use kindred_health::snapshot::{self, Interval, Snapshot};
+
     use super::*;
 
+    fn trend(snapshot: &Snapshot) -> Trend {
+        Trend::new(&Series::new(snapshot, &Answer::new(snapshot, Scope::Present)), &events(snapshot), &period(snapshot))
+    }
+
     #[test]
-    fn failures_are_stacked_on_links() {
-        let point =
-            |age_seconds, linked, failed| Interval { age_seconds, opened: 5, linked, failed, ..Default::default() };
-        let snapshot = Snapshot { series: vec![point(10, 0, 0), point(0, 6, 2)], ..Snapshot::default() };
-        let trend = Trend::new(&snapshot, LINKS);
-        let geometry: Vec<_> = trend.columns[1].rects.iter().map(|rect| [&*rect.x, &*rect.y, &*rect.height]).collect();
-        assert_eq!(geometry[1..3], [["55.00%", "25.00%", "75.00%"], ["55.00%", "0.00%", "25.00%"]]);
-        assert_eq!((&*trend.top, &*trend.interval), ("8", "10 s"));
-        assert!(!Trend::new(&Snapshot::default(), LINKS).to_string().contains("NaN"));
+    fn points_and_markers_share_one_time_axis() {
+        let point = |age_seconds, linked, failed| Interval { age_seconds, linked, failed, ..Interval::default() };
+        let marker = |wall_ms| snapshot::Marker::new(wall_ms, "node a".into(), "started".into());
+        let chart = trend(&Snapshot {
+            taken_at_ms: 30_000,
+            window_seconds: 20,
+            series: vec![point(10, 20, 0), point(0, 5, 15)],
+            markers: [1_000, 20_000, 20_100, 25_000].map(marker).into(),
+            ..Snapshot::default()
+        });
+        let Line { from, to } = &chart.lines[1];
+        assert_eq!([&*from.x, &*from.y, &*to.x, &*to.y], ["25.00%", "0.00%", "75.00%", "75.00%"]);
+        assert_eq!(
+            chart.markers.iter().map(|it| (&*it.x, it.more)).collect::<Vec<_>>(),
+            [("50.00%", 1), ("75.00%", 0)]
+        );
+        assert!(!trend(&Snapshot::default()).to_string().contains("NaN"));
     }
 }

@@ -192,6 +192,15 @@ pub struct WebhookProgress {
     pub error: String,
     /// The default before cluster version 4.
     pub held: HeldSummary,
+    /// The faults that have been announced to the endpoint. Only frontends read it. Empty before cluster version 4.
+    pub faults: Vec<u8>,
+}
+
+impl WebhookProgress {
+    /// The bytes of the fields that can be large.
+    pub(crate) fn weight(&self) -> usize {
+        self.cursor.len() + self.faults.len()
+    }
 }
 
 /// What an endpoint's progress says about its [held events](HeldEvent).

@@ -55,6 +55,10 @@ impl ClusterVersion {
     pub const ACCESS_REVOCATION: Self = Self(4);
     /// Stores a webhook endpoint's undelivered events apart from its cursor.
     pub const HELD_EVENTS: Self = Self(4);
+    /// Adds operators' updates to an incident.
+    pub const INCIDENT_UPDATES: Self = Self(4);
+    /// Stores which faults have been announced to a webhook endpoint.
+    pub const FAULT_EVENTS: Self = Self(4);
     /// The highest version that this build supports.
     pub const LATEST: Self = Self(4);
 }

@@ -2,7 +2,7 @@
 
 use crate::id::RequestId;
 
-/// A change to a rollout or, for `Opened` and `Closed`, to an incident.
+/// A change to a rollout or, for `Opened`, `Updated` and `Closed`, to an incident.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventKind {
     Started,
@@ -13,6 +13,7 @@ pub enum EventKind {
     RolledBack,
     Opened,
     Closed,
+    Updated,
 }
 
 impl EventKind {
@@ -26,6 +27,7 @@ impl EventKind {
             Self::RolledBack => "rolled back",
             Self::Opened => "opened",
             Self::Closed => "closed",
+            Self::Updated => "updated",
         }
     }
 }

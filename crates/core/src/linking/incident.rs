@@ -15,6 +15,8 @@ pub struct Incident {
     /// New tickets that each affected node admits per second; at least 1.
     pub tickets_per_second: u32,
     pub opened: Event,
+    /// The latest updates, oldest first. Their notes are public. Empty before cluster version 4.
+    pub updates: Vec<Event>,
     pub closed: Option<Event>,
 }
 

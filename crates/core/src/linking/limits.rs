@@ -22,6 +22,8 @@ pub const EVENTS_KEPT: usize = 32;
 pub const CLOSED_INCIDENTS_KEPT: usize = 16;
 /// Most open incidents. At most one is open for the cluster and one for each region.
 pub const OPEN_INCIDENTS_MAX: usize = 32;
+/// Updates kept per incident: the latest ones.
+pub const INCIDENT_UPDATES_KEPT: usize = 16;
 /// Longest note or incident message.
 pub const TEXT_BYTES_MAX: usize = 256;
 /// New tickets that a node admits per second during an incident, unless the operator sets a rate.

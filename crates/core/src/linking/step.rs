@@ -4,7 +4,9 @@
 //! automatic one names the rollout and stage that its proposer saw.
 
 use super::event::{Event, EventKind};
-use super::limits::{CLOSED_INCIDENTS_KEPT, INCIDENT_TICKETS_PER_SECOND_MAX, OPEN_INCIDENTS_MAX, ROLLOUTS_KEPT};
+use super::limits::{
+    CLOSED_INCIDENTS_KEPT, INCIDENT_TICKETS_PER_SECOND_MAX, INCIDENT_UPDATES_KEPT, OPEN_INCIDENTS_MAX, ROLLOUTS_KEPT,
+};
 use super::validation::{self, Checked, LinkingError, duration, in_range, require};
 use super::{Incident, Linking, Plan, Rollout, RolloutState};
 use crate::id::{RegionIndex, RequestId};
@@ -63,6 +65,11 @@ pub enum LinkingStep {
         id: u64,
         note: String,
     },
+    UpdateIncident {
+        request: RequestId,
+        id: u64,
+        message: String,
+    },
 }
 
 impl LinkingStep {
@@ -72,6 +79,7 @@ impl LinkingStep {
             Self::Start { request, .. }
             | Self::Change { request, .. }
             | Self::OpenIncident { request, .. }
+            | Self::UpdateIncident { request, .. }
             | Self::CloseIncident { request, .. } => Some(*request),
             Self::Advance { .. } | Self::Abort { .. } => None,
         }
@@ -128,6 +136,10 @@ impl Linking {
             LinkingStep::OpenIncident { region, message, tickets_per_second, .. } => {
                 next.open_incident(*region, message, *tickets_per_second, event(EventKind::Opened, "")?)
             }
+            LinkingStep::UpdateIncident { id, message, .. } => {
+                validation::public_message(message)?;
+                next.update_incident(*id, event(EventKind::Updated, message)?)
+            }
             LinkingStep::CloseIncident { id, note, .. } => next.close_incident(*id, event(EventKind::Closed, note)?),
         }?;
         Ok(next)
@@ -154,6 +166,10 @@ impl Linking {
                     matches!(step, LinkingStep::OpenIncident { region, message, tickets_per_second: rate, .. }
                     if (*region, message, *rate) == (incident.region, &incident.message, incident.tickets_per_second)),
                 );
+            }
+            if let Some(update) = incident.updates.iter().find(|update| update.request == request) {
+                return Some(matches!(step, LinkingStep::UpdateIncident { id, message, .. }
+                    if *id == incident.id && *message == update.note));
             }
             let is_closed_by_it = incident.closed.as_ref().is_some_and(|closed| closed.request == request);
             is_closed_by_it.then_some(matches!(step, LinkingStep::CloseIncident { id, .. } if *id == incident.id))
@@ -242,8 +258,7 @@ impl Linking {
     }
 
     fn open_incident(&mut self, region: Option<RegionIndex>, message: &str, rate: u32, opened: Event) -> Checked {
-        require(!message.trim().is_empty(), "message", "must not be empty, because users see it")?;
-        validation::line("message", message)?;
+        validation::public_message(message)?;
         in_range("tickets_per_second", rate, 1..=INCIDENT_TICKETS_PER_SECOND_MAX)?;
         if let Some(other) = self.open_incidents().find(|other| other.region == region) {
             let scope = if region.is_some() { "this region" } else { "the whole cluster" };
@@ -254,14 +269,28 @@ impl Linking {
         self.last_incident_id += 1;
         let id = self.last_incident_id;
         let message = message.to_owned();
-        self.incidents.push(Incident { id, region, message, tickets_per_second: rate, opened, closed: None });
+        let updates = Vec::new();
+        self.incidents.push(Incident { id, region, message, tickets_per_second: rate, opened, updates, closed: None });
+        Ok(())
+    }
+
+    fn incident_mut(&mut self, id: u64) -> Result<&mut Incident, LinkingError> {
+        let incident = self.incidents.iter_mut().find(|incident| incident.id == id);
+        incident.ok_or_else(|| LinkingError::new("id", format!("no recent incident has id {id}")))
+    }
+
+    fn update_incident(&mut self, id: u64, event: Event) -> Checked {
+        let incident = self.incident_mut(id)?;
+        require(incident.is_open(), "id", format!("incident {id} is closed; open a new one to tell users more"))?;
+        if incident.updates.len() >= INCIDENT_UPDATES_KEPT {
+            incident.updates.remove(0);
+        }
+        incident.updates.push(event);
         Ok(())
     }
 
     fn close_incident(&mut self, id: u64, event: Event) -> Checked {
-        let incident = self.incidents.iter_mut().find(|incident| incident.id == id);
-        let incident = incident.ok_or_else(|| LinkingError::new("id", format!("no recent incident has id {id}")))?;
-        incident.closed.get_or_insert(event);
+        self.incident_mut(id)?.closed.get_or_insert(event);
         if self.incidents.len() - self.open_incidents().count() > CLOSED_INCIDENTS_KEPT
             && let Some(oldest) = self.incidents.iter().position(|other| !other.is_open() && other.id != id)
         {

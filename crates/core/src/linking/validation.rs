@@ -82,3 +82,8 @@ pub(super) fn line(field: &str, text: &str) -> Checked {
     require(bytes <= TEXT_BYTES_MAX, field, format!("has {bytes} bytes; the limit is {TEXT_BYTES_MAX}"))?;
     require(is_plain(text), field, "must be one line without control characters")
 }
+
+pub(super) fn public_message(text: &str) -> Checked {
+    require(!text.trim().is_empty(), "message", "must not be empty, because users see it")?;
+    line("message", text)
+}

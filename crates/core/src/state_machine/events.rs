@@ -13,7 +13,7 @@ use crate::model::{Account, Actor, Device, EndReason, Method, Rejection, Session
 pub enum Event {
     Ticket(Box<TicketEvent>),
     /// A session has been linked, and may now get its history.
-    Linked(Box<Companion>),
+    Linked(Box<Link>),
     HandoffBegan {
         companion: Box<Companion>,
         is_first: bool,
@@ -29,6 +29,19 @@ pub struct Companion {
     pub session: SessionId,
 }
 
+/// A new companion session.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Link {
+    pub companion: Companion,
+    /// Without its display name.
+    pub device: Device,
+    pub ticket: Option<TicketId>,
+    pub policy_version: u64,
+    /// Time since the account linked a companion with the same platform and name, if it still had one.
+    pub lookalike_age_ms: Option<u64>,
+}
+
 /// Why a session ended, and which kind of device ended it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SignOut {
@@ -37,6 +50,10 @@ pub struct SignOut {
     pub command: RequestId,
     /// The device that ended the session, as it was linked. `None` if no device of the account did.
     pub actor: Option<Device>,
+    /// The operator or backend that ended it, as in its tombstone.
+    pub operator: Option<String>,
+    /// The device that was signed out, as it was linked.
+    pub device: Device,
 }
 
 /// The device that scanned a ticket.
@@ -148,8 +165,18 @@ fn unnamed(Device { platform, app_version, .. }: &Device) -> Device {
 /// The events of a change to the sessions of the account that was `before`.
 pub(crate) fn of_change(before: &Account, change: &SetChange) -> impl Iterator<Item = Event> {
     let linked = change.added.iter().filter(|session| session.linked_by.is_some());
-    let linked =
-        linked.map(|session| Event::Linked(Box::new(Companion { account: before.id.clone(), session: session.id })));
+    let linked = linked.map(|session| {
+        let is_alike =
+            |it: &Device| it.platform == session.device.platform && it.display_name == session.device.display_name;
+        let lookalikes = before.sessions.iter().filter(|other| other.linked_by.is_some() && is_alike(&other.device));
+        Event::Linked(Box::new(Link {
+            companion: Companion { account: before.id.clone(), session: session.id },
+            device: unnamed(&session.device),
+            ticket: session.ticket,
+            policy_version: session.policy_version,
+            lookalike_age_ms: lookalikes.map(|other| session.linked_at_ms.saturating_sub(other.linked_at_ms)).min(),
+        }))
+    });
     linked.chain(change.ended.iter().map(|tombstone| {
         // An account recovery is the act of the session that it adds.
         let mut sessions = before.sessions.iter().map(|session| -> &Session { session }).chain(&change.added);
@@ -159,6 +186,8 @@ pub(crate) fn of_change(before: &Account, change: &SetChange) -> impl Iterator<I
             reason: tombstone.reason,
             command: tombstone.command,
             actor: actor.map(|session| unnamed(&session.device)),
+            operator: if let Actor::Operator(name) = &tombstone.actor { Some(name.clone()) } else { None },
+            device: unnamed(&tombstone.session.device),
         }))
     }))
 }

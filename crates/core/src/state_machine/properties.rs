@@ -244,10 +244,11 @@ impl Command {
 
             Self::SaveWebhook { progress, .. } => {
                 let version = if progress.held == HeldSummary::default() { V::EVENTS } else { V::HELD_EVENTS };
-                row(Shard, Idempotent, A::Bookkeeping, S::None, version, Heartbeat, BASE + progress.cursor.len())
+                let version = if progress.faults.is_empty() { version } else { V::FAULT_EVENTS };
+                row(Shard, Idempotent, A::Bookkeeping, S::None, version, Heartbeat, BASE + progress.weight())
             }
             Self::HoldEvents { progress, events, .. } => {
-                let weight = BASE + progress.cursor.len() + events.iter().map(|it| 24 + it.1.len()).sum::<usize>();
+                let weight = BASE + progress.weight() + events.iter().map(|it| 24 + it.1.len()).sum::<usize>();
                 row(Shard, Idempotent, A::Bookkeeping, S::None, V::HELD_EVENTS, Heartbeat, weight)
             }
 
@@ -384,6 +385,8 @@ fn of_registry(step: &RegistryStep) -> Properties<'static> {
             LinkingStep::Start { .. } | LinkingStep::Change { .. }
             | LinkingStep::OpenIncident { .. } | LinkingStep::CloseIncident { .. } =>
                 row(Shard, Idempotent, A::PlaceNodes, Signer::None, V::LINKING_POLICY, Urgent, BASE),
+            LinkingStep::UpdateIncident { .. } =>
+                row(Shard, Idempotent, A::PlaceNodes, Signer::None, V::INCIDENT_UPDATES, Urgent, BASE),
         },
     }
 }

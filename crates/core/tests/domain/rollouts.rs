@@ -3,7 +3,7 @@
 use kindred_core::cluster::registry::{Registry, RegistryStep};
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::disaster_recovery::incarnation;
-use kindred_core::linking::limits::{CLOSED_INCIDENTS_KEPT, EVENTS_KEPT, ROLLOUTS_KEPT};
+use kindred_core::linking::limits::{CLOSED_INCIDENTS_KEPT, EVENTS_KEPT, INCIDENT_UPDATES_KEPT, ROLLOUTS_KEPT};
 use kindred_core::linking::{
     AppVersion, EventKind, Linking, LinkingPolicy, LinkingStep, Plan, PolicyRefusal, RolloutAction, RolloutState,
     Stage, StepContext,
@@ -340,4 +340,24 @@ fn recovery_skips_versions_that_lost_writes_may_have_used() {
     world.complete();
     world.open(None, "recovered").unwrap();
     assert_eq!((world.linking.active.version, world.linking.incidents[0].id), (1_001, 1_001));
+}
+
+#[test]
+fn open_incident_keeps_its_latest_updates() {
+    let update =
+        |n, id, message: &str| LinkingStep::UpdateIncident { request: request(n), id, message: message.into() };
+    let mut world = World::default();
+    world.open(None, "slow").unwrap();
+    assert_refused(world.apply(&update(100, 2, "news")), "no recent incident has id 2");
+    assert_refused(world.apply(&update(100, 1, " ")), "message: must not be empty");
+    assert_refused(world.apply(&update(100, 1, "two\nlines")), "message: must be one line");
+    for n in 100..=120 {
+        world.apply(&update(n, 1, &format!("news {n}"))).unwrap();
+    }
+    assert_refused(world.apply(&update(120, 1, "other")), "was used for a different request");
+    world.close(1).unwrap();
+    world.apply(&update(120, 1, "news 120")).unwrap();
+    assert_refused(world.apply(&update(121, 1, "late")), "incident 1 is closed");
+    let updates = &world.linking.incidents[0].updates;
+    assert_eq!((updates.len(), updates.last().unwrap().note.as_str()), (INCIDENT_UPDATES_KEPT, "news 120"));
 }

@@ -22,6 +22,8 @@ use kindred_wire::status::{Failure, WHY};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
+use crate::health::counting::sessions::SessionCall;
+use crate::health::monitor::Monitor;
 use crate::linking::incident::{Confirmation, Incidents};
 use crate::proofs::Proofs;
 use crate::request::listing::recovery_to_proto;
@@ -36,6 +38,7 @@ use crate::subsystems::Subsystems;
 const COMPLETE_ATTEMPTS_MAX: u32 = 3;
 
 pub(crate) struct AccountRecoveryService {
+    monitor: Arc<Monitor>,
     router: Arc<ShardRouter>,
     versions: Arc<VersionChecks>,
     accounts: Arc<AccountRouter>,
@@ -52,7 +55,10 @@ impl pb::account_recovery_server::AccountRecovery for AccountRecoveryService {
         request: Request<pb::StartRecoveryRequest>,
     ) -> Result<Response<pb::StartRecoveryReply>, Status> {
         let login_age_ms = login_age_ms(request.metadata())?;
-        reply(self.start(request.into_inner(), login_age_ms).await.map_err(explain_old_login))
+        let (metadata, _, request) = request.into_parts();
+        let call = SessionCall::new(&self.monitor, &metadata, request.proof.as_ref());
+        let call = call.of_device(request.device.as_ref(), &[]);
+        reply(call.count_sign_in(self.start(request, login_age_ms).await).map_err(explain_old_login))
     }
 
     async fn complete_recovery(
@@ -75,6 +81,7 @@ impl pb::account_recovery_server::AccountRecovery for AccountRecoveryService {
 impl AccountRecoveryService {
     pub(crate) fn new(shared: &Subsystems, wait: Option<Duration>) -> Self {
         Self {
+            monitor: shared.monitor.clone(),
             router: shared.router.clone(),
             versions: shared.versions.clone(),
             accounts: shared.accounts.clone(),

@@ -20,6 +20,8 @@ use tonic::{Request, Response, Status};
 use self::account_recovery::{explain_old_login, login_age_ms};
 use self::manage::AccountManager;
 use self::register::Registrar;
+use crate::health::counting::sessions::SessionCall;
+use crate::health::monitor::Monitor;
 use crate::linking::incident::Confirmation;
 use crate::request::listing::pending_recovery;
 use crate::request::principal::require_operator;
@@ -30,6 +32,7 @@ use crate::subsystems::Subsystems;
 use crate::suspensions::{Suspensions, without_request};
 
 pub(crate) struct AccountService {
+    monitor: Arc<Monitor>,
     router: Arc<ShardRouter>,
     accounts: Arc<AccountRouter>,
     suspensions: Arc<Suspensions>,
@@ -53,7 +56,10 @@ impl pb::account_server::Account for AccountService {
 
     async fn register(&self, request: Request<pb::RegisterRequest>) -> Result<Response<pb::RegisterReply>, Status> {
         let login_age_ms = login_age_ms(request.metadata())?.unwrap_or(0);
-        reply(self.registrar.register(request.into_inner(), login_age_ms).await.map_err(explain_old_login))
+        let (metadata, _, request) = request.into_parts();
+        let call = SessionCall::new(&self.monitor, &metadata, request.proof.as_ref());
+        let call = call.of_device(request.device.as_ref(), &request.account);
+        reply(call.count_sign_in(self.registrar.register(request, login_age_ms).await).map_err(explain_old_login))
     }
 
     async fn get_account(
@@ -104,6 +110,7 @@ impl pb::account_server::Account for AccountService {
 impl AccountService {
     pub(crate) fn new(shared: &Subsystems, reuses_deleted_ids: bool) -> Self {
         Self {
+            monitor: shared.monitor.clone(),
             router: shared.router.clone(),
             accounts: shared.accounts.clone(),
             suspensions: shared.suspensions.clone(),

@@ -2,24 +2,27 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use futures::FutureExt as _;
-use futures::future::{BoxFuture, Shared, join, join_all};
+use futures::future::{BoxFuture, Shared, join, join_all, join3};
 use kindred_core::env::Env;
 use kindred_core::id::RegionIndex;
 use kindred_health::analysis::Analysis;
+use kindred_health::anomalies::{self, Finding};
+use kindred_health::faults::{self, Fault, FaultState};
 use kindred_health::guardrail::{ArmCounts, TrialCounts};
+use kindred_health::history;
 use kindred_health::limits::RECENT_WINDOWS;
 use kindred_health::merge::{merge, merge_baselines};
 use kindred_health::snapshot::{Anomaly, Baseline, IncidentNotice, ReasonCount, Segment, Snapshot, Stage};
 use kindred_health::sources::Sources;
-use kindred_health::{anomalies, history};
 use kindred_wire::routing::health::{
     Arm, ArmTotals, HealthObserver as _, HealthReply, HealthRequest, Period, TicketNote,
 };
 use parking_lot::Mutex;
 
+use super::history::off_worker;
 use super::monitor::Monitor;
 use crate::routing::ShardRouter;
 
@@ -36,23 +39,20 @@ type Cache<T> = Mutex<Option<(u64, Fetch<T>)>>;
 #[derive(Default)]
 pub(crate) struct Recent {
     windows: Vec<Analysis>,
-    anomalies: OnceLock<Vec<Anomaly>>,
+    pub(crate) anomalies: Vec<Anomaly>,
+    pub(crate) faults: Vec<Fault>,
 }
 
 impl Recent {
     pub(crate) fn windows(&self) -> Vec<&Analysis> {
         self.windows.iter().collect()
     }
-
-    pub(crate) fn anomalies(&self) -> &[Anomaly] {
-        self.anomalies.get_or_init(|| anomalies::detect(&self.windows()))
-    }
 }
 
 pub(crate) struct ClusterHealth {
     env: Env,
     router: Arc<ShardRouter>,
-    monitor: Arc<Monitor>,
+    pub(super) monitor: Arc<Monitor>,
     recent: Cache<Recent>,
     baseline: Cache<Baseline>,
 }
@@ -67,13 +67,18 @@ impl ClusterHealth {
     pub(crate) async fn full_snapshot(self: &Arc<Self>, window_seconds: u32) -> Snapshot {
         let (snapshot, recent) = join(self.snapshot(window_seconds), self.recent()).await;
         let baseline = recent.windows.first().map(|window| window.snapshot.baseline.clone()).unwrap_or_default();
-        Snapshot { baseline, anomalies: recent.anomalies().to_vec(), ..snapshot }
+        Snapshot { baseline, anomalies: recent.anomalies.clone(), faults: recent.faults.clone(), ..snapshot }
     }
 
     async fn snapshot(&self, window_seconds: u32) -> Snapshot {
         let (replies, nodes_missing) = self.ask_all(HealthRequest { window_seconds, ..Default::default() }).await;
         let nodes_reporting = replies.keys().cloned().collect();
-        let counts = merge(replies.into_values().filter_map(|reply| reply.snapshot).map(Snapshot::from));
+        let parts: Vec<_> = replies.into_values().filter_map(|reply| reply.snapshot).map(Snapshot::from).collect();
+        // The median, so that one wrong clock neither ends a fault nor keeps it open.
+        let mut clocks: Vec<_> = parts.iter().map(|part| part.taken_at_ms).filter(|ms| *ms > 0).collect();
+        clocks.sort_unstable();
+        let taken_at_ms = clocks.get(clocks.len() / 2).copied().unwrap_or_else(|| self.env.clock.wall_ms());
+        let counts = merge(parts.into_iter().map(|part| part.on_clock(taken_at_ms)));
         let registry = self.router.shards().registry();
         let incidents = registry.linking.open_incidents().map(|incident| IncidentNotice {
             id: incident.id,
@@ -81,7 +86,7 @@ impl ClusterHealth {
             message: incident.message.clone(),
         });
         Snapshot {
-            taken_at_ms: self.env.clock.wall_ms(),
+            taken_at_ms,
             window_seconds,
             nodes_reporting,
             nodes_missing,
@@ -100,10 +105,36 @@ impl ClusterHealth {
         let health = self.clone();
         self.cached(&self.recent, RECENT_CACHED_MS, async move {
             let snapshots = join_all(RECENT_WINDOWS.map(|window_seconds| health.snapshot(window_seconds)));
-            let (snapshots, baseline) = join(snapshots, health.baseline()).await;
-            let analyse = |snapshot| Analysis::new(Snapshot { baseline: Baseline::clone(&baseline), ..snapshot });
-            Recent { windows: snapshots.into_iter().map(analyse).collect(), anomalies: OnceLock::new() }
+            let others = join3(health.baseline(), health.faults(), health.missing_gateways());
+            let (snapshots, (baseline, faults, missing)) = join(snapshots, others).await;
+            off_worker(|| health.analyse(snapshots, &baseline, faults, &missing))
         })
+    }
+
+    /// Also updates this node's copy of the records.
+    fn analyse(
+        &self,
+        snapshots: Vec<Snapshot>,
+        baseline: &Baseline,
+        mut faults: Vec<Fault>,
+        missing_gateways: &[String],
+    ) -> Recent {
+        let now_ms = snapshots.first().map_or(0, |snapshot| snapshot.taken_at_ms);
+        // After a restart of all nodes, only the history has the records.
+        snapshots.last().into_iter().flat_map(|longest| &longest.faults).for_each(|it| faults::add(&mut faults, it));
+        let windows = snapshots.into_iter().map(|it| Analysis::new(Snapshot { baseline: baseline.clone(), ..it }));
+        let windows: Vec<_> = windows.collect();
+        let mut findings = anomalies::find(&Vec::from_iter(&windows));
+        let anomalies = findings.iter().map(|finding| finding.anomaly.clone()).collect();
+        findings.extend(missing_gateways.iter().map(|name| Finding::missing_gateway(name)));
+        faults::update(&mut faults, &findings, now_ms);
+        self.monitor.faults.lock().clone_from(&faults);
+        Recent { windows, anomalies, faults }
+    }
+
+    /// The records of all nodes, as they last updated them.
+    pub(crate) async fn faults(&self) -> Vec<Fault> {
+        merge_faults(self.ask_all(HealthRequest { wants_faults: true, ..Default::default() }).await.0.values_mut())
     }
 
     fn baseline(self: &Arc<Self>) -> Fetch<Baseline> {
@@ -134,15 +165,26 @@ impl ClusterHealth {
     pub(crate) async fn history(&self, period: Range<u64>) -> Snapshot {
         let period = history::align(period, self.monitor.counts.now_ms());
         let asked = Some(Period { from_ms: period.start, to_ms: period.end });
-        let request = HealthRequest { period: asked, wants_baseline: true, ..Default::default() };
+        let request = HealthRequest { period: asked, wants_baseline: true, wants_faults: true, ..Default::default() };
         let (mut replies, mut nodes_missing) = self.ask_all(request).await;
         // Release 0.2.0 has no history, and is recognized by its lack of a baseline.
         nodes_missing.extend(replies.extract_if(.., |_, reply| reply.baseline.is_none()).map(|(node, _)| node));
         let mut nodes: BTreeSet<_> = replies.keys().cloned().collect();
-        let counts = history::combine(replies.into_values().flat_map(|it| it.history).map(Snapshot::from), &period);
+        let baseline = merge_baselines(replies.values_mut().filter_map(|it| it.baseline.take()).map(Baseline::from));
+        let current = merge_faults(replies.values_mut());
+        let mut counts = history::combine(replies.into_values().flat_map(|it| it.history).map(Snapshot::from), &period);
         nodes.extend(counts.nodes_reporting.iter().cloned());
         nodes_missing.retain(|node| !nodes.contains(node));
-        Snapshot { nodes_reporting: nodes.into_iter().collect(), nodes_missing, ..counts }
+        // A record may have been open when the period ended, or when all nodes stopped.
+        for fault in counts.faults.iter_mut().filter(|fault| fault.is_open()) {
+            fault.state = FaultState::Ended;
+            fault.ended_ms = fault.last_loss_ms;
+        }
+        counts.faults.retain(|stored| current.iter().all(|fault| fault.id != stored.id));
+        let is_in_period =
+            |it: &&Fault| it.started_ms < period.end && (it.is_open() || it.last_seen_ms >= period.start);
+        current.iter().filter(is_in_period).for_each(|fault| faults::add(&mut counts.faults, fault));
+        Snapshot { nodes_reporting: nodes.into_iter().collect(), nodes_missing, baseline, ..counts }
     }
 
     /// What each node remembers of a ticket, or of an account's latest tickets. Either id may be empty.
@@ -166,7 +208,7 @@ impl ClusterHealth {
     }
 
     /// Returns the replies by node, including this one's, and the names of the nodes that gave none.
-    async fn ask_all(&self, request: HealthRequest) -> (BTreeMap<String, HealthReply>, Vec<String>) {
+    pub(super) async fn ask_all(&self, request: HealthRequest) -> (BTreeMap<String, HealthReply>, Vec<String>) {
         let peers: Vec<String> = self.router.shards().health_peers().into_keys().collect();
         let asks: Vec<_> =
             peers.iter().map(|peer| self.router.shards().peer_health(peer.clone(), request.clone())).collect();
@@ -189,6 +231,12 @@ impl ClusterHealth {
             .filter_map(|(_, region)| region)
             .collect()
     }
+}
+
+fn merge_faults<'a>(replies: impl Iterator<Item = &'a mut HealthReply>) -> Vec<Fault> {
+    let mut merged = Vec::new();
+    replies.flat_map(|reply| reply.faults.drain(..)).for_each(|copy| faults::add(&mut merged, &copy.into()));
+    merged
 }
 
 fn arm_counts(ArmTotals { linked, failures, counts, link_sources, platforms }: ArmTotals) -> ArmCounts {

@@ -18,7 +18,7 @@ const COPY_INTERVAL: Duration = Duration::from_secs(5);
 /// Old records are downsampled at every this many intervals.
 const COMPACT_EVERY: u64 = 12;
 /// Records in one request, which is at most half a MiB.
-const RECORDS_PER_REQUEST: usize = 32;
+const RECORDS_PER_REQUEST: usize = 16;
 /// A baseline is computed again after this share of the time that it covers.
 const BASELINE_AGE_DIVISOR: u64 = 100;
 const BASELINE_AGE_MS_MAX: u64 = 900_000;
@@ -125,7 +125,7 @@ impl HealthHistory {
 }
 
 /// Decoding a week of records must not hold up the heartbeats on the same worker. A simulation has only one thread.
-fn off_worker<T>(work: impl FnOnce() -> T) -> T {
+pub(super) fn off_worker<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
         _ => work(),

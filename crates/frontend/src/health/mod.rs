@@ -1,4 +1,4 @@
-//! Counts how pairings end, and merges the counts of all nodes. See `docs/design/overload-and-rollouts.md`.
+//! Counts how users fare, and merges the counts of all nodes. See `docs/design/health.md`.
 //!
 //! ```text
 //!   calls, applied entries ─► counting ─► this node's counts ─► history ─► copies on two other nodes
@@ -8,6 +8,8 @@
 
 pub(crate) mod cluster;
 pub(crate) mod counting;
+mod gateway_roster;
+pub(crate) mod gateways;
 pub(crate) mod history;
 pub(crate) mod monitor;
 pub(crate) mod ticket_log;

@@ -72,7 +72,7 @@ impl TicketLog {
         if let Some(id) = TicketId::from_slice(ticket) {
             let blank = || TicketNote { ticket: ticket.into(), ..TicketNote::default() };
             let note = self.notes.lock().get(&id).cloned().unwrap_or_else(blank);
-            found.push(TicketNote { app: self.callers.get(&id.0).and_then(|caller| caller.app), ..note });
+            found.push(TicketNote { app: self.callers.get(&id.0).and_then(|caller| caller.app.clone()), ..note });
         }
         if !account.is_empty() {
             let notes = self.notes.lock();

@@ -166,3 +166,8 @@ pub(super) fn incident_to_proto(router: &ShardRouter, incident: &Incident) -> pb
         closed: incident.closed.as_ref().map(event_to_proto),
     }
 }
+
+pub(super) fn updates_to_proto(incident: &Incident) -> Vec<pb::PostedUpdate> {
+    let posted = |update: &Event| pb::PostedUpdate { incident: incident.id, event: Some(event_to_proto(update)) };
+    incident.updates.iter().map(posted).collect()
+}

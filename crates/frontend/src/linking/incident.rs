@@ -3,12 +3,15 @@
 //!
 //! The checks read this node's copy of the registry, so they work while the metadata shard has no leader.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
+use kindred_core::cluster::registry::Registry;
 use kindred_core::id::{AccountId, RegionIndex, RequestId};
 use kindred_core::linking::Incident;
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::caller::CONFIRM_INCIDENT_METADATA;
+use kindred_wire::pb::status::v1::IncidentUpdate;
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::Consistency;
 use kindred_wire::status::{Failure, INCIDENT, INCIDENT_MESSAGE, WHY};
@@ -27,6 +30,21 @@ impl Confirmation {
     pub(crate) fn of(metadata: &MetadataMap) -> Self {
         Self(metadata.get(CONFIRM_INCIDENT_METADATA).and_then(|id| id.to_str().ok()?.trim().parse().ok()))
     }
+}
+
+/// The updates to the open incidents, newest first. They are public, so they do not name their operators.
+pub(crate) fn incident_updates(registry: &Registry) -> Vec<IncidentUpdate> {
+    let mut updates = Vec::new();
+    for incident in registry.linking.open_incidents() {
+        let mut wall_ms = u64::MAX;
+        for update in incident.updates.iter().rev() {
+            // Leaders' clocks differ, which must not put an update above a later one.
+            wall_ms = wall_ms.min(update.wall_ms);
+            updates.push(IncidentUpdate { incident: incident.id, wall_ms, message: update.note.clone() });
+        }
+    }
+    updates.sort_by_key(|update| Reverse(update.wall_ms));
+    updates
 }
 
 fn frozen(incident: &Incident, consequence: &str) -> Failure {

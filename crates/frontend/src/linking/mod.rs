@@ -27,7 +27,9 @@ use kindred_wire::status::Failure;
 use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status};
 
-use self::convert::{decode_action, decode_plan, incident_to_proto, policy_to_proto, refusal, rollout_to_proto};
+use self::convert::{
+    decode_action, decode_plan, incident_to_proto, policy_to_proto, refusal, rollout_to_proto, updates_to_proto,
+};
 use self::progress::assess_rollout;
 use crate::health::cluster::ClusterHealth;
 use crate::request::principal::require_operator;
@@ -67,6 +69,7 @@ impl pb::linking_server::Linking for LinkingService {
                 .map(|incident| incident_to_proto(&self.router, incident))
                 .collect(),
             is_stale,
+            incident_updates: linking.incidents.iter().flat_map(updates_to_proto).collect(),
         }))
     }
 
@@ -109,6 +112,22 @@ impl pb::linking_server::Linking for LinkingService {
         let incident = linking.incidents.iter().find(|incident| incident.opened.request == Some(request));
         Ok(Response::new(pb::OpenIncidentReply {
             incident: incident.map(|incident| incident_to_proto(&self.router, incident)),
+        }))
+    }
+
+    async fn update_incident(
+        &self,
+        request: Request<pb::UpdateIncidentRequest>,
+    ) -> Result<Response<pb::UpdateIncidentReply>, Status> {
+        let operator = require_operator(request.extensions())?;
+        let pb::UpdateIncidentRequest { request_id: request, id, message } = request.into_inner();
+        let step = LinkingStep::UpdateIncident { request: decode_request_id(&request)?, id, message };
+        self.versions.require(ClusterVersion::INCIDENT_UPDATES, "posting an update to an incident").await?;
+        let linking = self.commit_step(&operator, step).await?;
+        let incident = linking.incidents.iter().find(|incident| incident.id == id);
+        Ok(Response::new(pb::UpdateIncidentReply {
+            incident: incident.map(|incident| incident_to_proto(&self.router, incident)),
+            updates: incident.map(updates_to_proto).unwrap_or_default(),
         }))
     }
 

@@ -30,7 +30,6 @@ use self::scan::Scanner;
 use self::tickets::Tickets;
 use self::watch_ticket::TicketWatcher;
 use crate::admission::open::Origin;
-use crate::health::counting::callers::Caller;
 use crate::health::counting::calls::TrackedCall;
 use crate::health::monitor::Monitor;
 use crate::request::reply::{NonceResult, reply};
@@ -60,8 +59,10 @@ impl pb::pairing_server::Pairing for PairingService {
     ) -> Result<Response<pb::OpenTicketReply>, Status> {
         let observed = Observation::of(request.metadata()).map_err(|failure| self.annotator.annotate(failure))?;
         let origin = Origin::of(&request).map_err(|failure| self.annotator.annotate(failure))?;
-        let call = TrackedCall::open(&self.monitor, request.get_ref(), origin.address());
-        self.pairing_reply(call.finish(self.opener.open(request.into_inner(), observed, origin).await))
+        let call = TrackedCall::open(&self.monitor, &request, origin.address());
+        let result = self.opener.open(request.into_inner(), observed, origin).await;
+        result.iter().for_each(|(reply, _)| call.announce_opener(&reply.ticket));
+        self.pairing_reply(call.finish(result))
     }
 
     async fn watch_ticket(
@@ -78,7 +79,7 @@ impl pb::pairing_server::Pairing for PairingService {
         request: Request<pb::ScanTicketRequest>,
     ) -> Result<Response<pb::ScanTicketReply>, Status> {
         let observed = Observation::of(request.metadata()).map_err(|failure| self.annotator.annotate(failure))?;
-        let mut call = TrackedCall::scan(&self.monitor, request.get_ref(), Caller::of(request.metadata()));
+        let mut call = TrackedCall::scan(&self.monitor, request.get_ref(), self.monitor.approver(request.metadata()));
         let result = self.scanner.scan(request.into_inner(), observed, &mut call).await;
         self.pairing_reply(call.finish(result))
     }
@@ -87,7 +88,7 @@ impl pb::pairing_server::Pairing for PairingService {
         &self,
         request: Request<pb::ApproveTicketRequest>,
     ) -> Result<Response<pb::ApproveTicketReply>, Status> {
-        let caller = Caller::of(request.metadata());
+        let caller = self.monitor.approver(request.metadata());
         self.pairing_reply(self.saga.approve(request.into_inner(), caller).await)
     }
 

@@ -142,6 +142,7 @@ impl Scanner {
 
         let companions = found.sessions.iter().filter(|s| s.role == Role::Companion).count();
         let companions_max = ticket.terms.as_ref().and_then(|terms| terms.companions_max);
+        let registry = self.router.shards().registry();
         let reply = pb::ScanTicketReply {
             ticket: convert::raw(ticket.id.as_bytes()),
             device_key: convert::raw(ticket.device_key.as_bytes()),
@@ -154,6 +155,7 @@ impl Scanner {
             log_index: committed.log_index,
             number_match: ticket.needs_number_match(),
             context: ticket.context.as_deref().map(|requester| observation::compare(requester, &context)),
+            is_during_incident: [ticket.id.region(), home].iter().any(|it| registry.linking.incident(*it).is_some()),
         };
         Ok((reply, committed.nonce))
     }

@@ -1,12 +1,14 @@
-//! The task that looks for anomalies while nobody asks, for the alerts, the log and the health history.
+//! The task that looks for faults while nobody asks, for the alerts, the log and the health history.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use kindred_health::faults::{Fault, Severity};
+use kindred_health::limits::WINDOW_SECONDS_DEFAULT;
 use kindred_health::outcome::Outcome;
-use kindred_health::snapshot::Anomaly;
+use kindred_health::steps::{Journey, Success, totals};
 
-use crate::health::cluster::ClusterHealth;
+use crate::health::cluster::{ClusterHealth, Recent};
 use crate::health::monitor::Monitor;
 use crate::metrics;
 use crate::routing::ShardRouter;
@@ -28,34 +30,62 @@ impl Detector {
     }
 
     pub(crate) async fn run(self) {
-        let mut known = Vec::<Anomaly>::new();
+        self.monitor.record_start();
+        let mut known = Arc::<Recent>::default();
         loop {
             export(&known);
             tokio::time::sleep(INTERVAL).await;
             let own = self.router.shards().node_name();
             let peers = self.router.shards().health_peers();
             if peers.iter().filter(|(name, can_answer)| **can_answer && **name < own).count() >= DETECTORS {
-                known.clear();
+                known = Arc::default();
                 continue;
             }
-            let current = self.health.recent().await.anomalies().to_vec();
-            for anomaly in current.iter().filter(|anomaly| !known.iter().any(|it| it.is_same(anomaly))) {
-                tracing::warn!(outcome = anomaly.outcome.name(), anomaly = anomaly.to_string(), "anomaly began");
+            let current = self.health.recent().await;
+            current.anomalies.iter().for_each(|anomaly| self.monitor.counts.record_anomaly(anomaly));
+            for fault in &current.faults {
+                let before = known.faults.iter().find(|it| it.id == fault.id);
+                if fault.is_open() || before.is_some_and(Fault::is_open) {
+                    self.monitor.counts.record_fault(fault);
+                    log_change(before, fault);
+                }
             }
-            for anomaly in known.iter().filter(|anomaly| !current.iter().any(|it| it.is_same(anomaly))) {
-                tracing::info!(outcome = anomaly.outcome.name(), users = anomaly.group(), "anomaly ended");
-            }
-            current.iter().for_each(|anomaly| self.monitor.counts.record_anomaly(anomaly));
             known = current;
         }
     }
 }
 
-/// A policy may be meant to refuse, and the guardrail has its own alert, so its failures are left out.
-fn export(anomalies: &[Anomaly]) {
-    let is_guarded = |it: &Anomaly| it.outcome == Outcome::LinkFailed && it.dimension == "policy_version";
-    for outcome in Outcome::OF_PAIRINGS.into_iter().chain(Outcome::OF_SESSIONS) {
-        let count = anomalies.iter().filter(|anomaly| anomaly.outcome == outcome && !is_guarded(anomaly)).count();
-        ::metrics::gauge!(metrics::ANOMALIES, "outcome" => outcome.name()).set(count as f64);
+fn log_change(before: Option<&Fault>, fault: &Fault) {
+    let Fault { id, cause, next_step, state, symptoms, .. } = fault;
+    let Some(anomaly) = symptoms.first() else { return };
+    let outcome = anomaly.outcome.name();
+    match before {
+        None => tracing::warn!(fault = id, outcome, anomaly = anomaly.to_string(), cause, next_step, "anomaly began"),
+        Some(_) if !fault.is_open() => tracing::info!(fault = id, outcome, users = anomaly.group(), "anomaly ended"),
+        Some(before) if (before.state, &before.cause) != (*state, cause) => {
+            tracing::info!(fault = id, state = state.name(), cause, "anomaly changed");
+        }
+        Some(_) => {}
+    }
+}
+
+fn export(recent: &Recent) {
+    let open = || recent.faults.iter().filter(|fault| fault.is_open());
+    for outcome in Outcome::OF_PAIRINGS.into_iter().chain(Outcome::OF_SESSIONS).chain([Outcome::Other]) {
+        // The alerts of all other outcomes may page.
+        let least = if outcome == Outcome::RenewalStopped { Severity::Notice } else { Severity::Critical };
+        let faults =
+            open().filter(|fault| fault.symptoms.iter().any(|it| it.outcome == outcome && it.severity >= least));
+        ::metrics::gauge!(metrics::ANOMALIES, "outcome" => outcome.name()).set(faults.count() as f64);
+    }
+    for severity in Severity::ALL {
+        let count = open().filter(|fault| fault.severity == severity).count();
+        ::metrics::gauge!(metrics::FAULTS, "severity" => severity.name()).set(count as f64);
+    }
+    let window = recent.windows().into_iter().find(|it| it.snapshot.window_seconds == WINDOW_SECONDS_DEFAULT);
+    let counts = window.map(|it| (Success::new(&it.snapshot), totals(&it.snapshot.groups)));
+    for journey in Journey::ALL {
+        let share = counts.as_ref().and_then(|(success, steps)| success.share(journey, steps));
+        ::metrics::gauge!(metrics::SUCCESS_RATIO, "journey" => journey.name()).set(share.unwrap_or(f64::NAN));
     }
 }

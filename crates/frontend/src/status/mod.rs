@@ -2,6 +2,7 @@
 
 pub(crate) mod detector;
 mod diagnoses;
+pub(crate) mod gateways;
 mod lookups;
 
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use kindred_health::limits::{
     HISTORY_KEPT_SECONDS, LABEL_BYTES_MAX, SHORT_INTERVAL_SECONDS, WINDOW_SECONDS_DEFAULT, WINDOW_SECONDS_MAX,
 };
 use kindred_health::recorder::label;
+use kindred_health::steps::labels::APPROVER_PREFIX;
 use kindred_health::summary::{self, Condition};
 use kindred_wire::convert;
 use kindred_wire::pb::status::v1 as pb;
@@ -21,6 +23,10 @@ use tonic::{Request, Response, Status};
 use self::diagnoses::Diagnoses;
 use self::lookups::Lookups;
 use crate::health::cluster::ClusterHealth;
+use crate::health::counting::callers::request_labels;
+use crate::health::counting::sessions::count_report;
+use crate::health::monitor::Monitor;
+use crate::linking::incident::incident_updates;
 use crate::request::reply::invalid;
 use crate::routing::ShardRouter;
 use crate::subsystems::Subsystems;
@@ -31,6 +37,7 @@ pub(crate) struct StatusService {
     env: Env,
     router: Arc<ShardRouter>,
     health: Arc<ClusterHealth>,
+    monitor: Arc<Monitor>,
     diagnoses: Diagnoses,
     lookups: Lookups,
 }
@@ -50,16 +57,20 @@ impl pb::status_server::Status for StatusService {
         let recent = self.health.recent().await;
         let windows = recent.windows();
         let regions = self.router.shards().map().regions.len();
-        let summary = summary::summarize_recent(&windows, recent.anomalies(), regions);
+        let summary = summary::summarize_faults(&windows, &recent.faults, regions);
         let latest = windows.first();
-        let condition = match summary.condition {
+        let encode = |condition| match condition {
             Condition::Unknown => pb::Condition::Unspecified,
             Condition::Operational => pb::Condition::Operational,
             Condition::Degraded => pb::Condition::Degraded,
             Condition::Outage => pb::Condition::Outage,
         };
         Ok(Response::new(pb::GetSummaryReply {
-            condition: condition.into(),
+            condition: encode(summary.condition).into(),
+            linking: encode(summary.linking).into(),
+            history: encode(summary.history).into(),
+            sessions: encode(summary.sessions).into(),
+            incident_updates: incident_updates(&self.router.shards().registry()),
             message: summary.message,
             incidents: latest.iter().flat_map(|it| &it.snapshot.incidents).cloned().map(Into::into).collect(),
             is_partial: latest.is_none_or(|it| !it.snapshot.nodes_missing.is_empty()),
@@ -68,11 +79,14 @@ impl pb::status_server::Status for StatusService {
     }
 
     async fn diagnose(&self, request: Request<pb::DiagnoseRequest>) -> RpcResult<pb::DiagnoseReply> {
-        let mut report = decode_report(request.into_inner())?;
+        let (metadata, _, request) = request.into_parts();
+        let mut report = decode_report(request)?;
+        let details = request_labels(&metadata, if report.is_by_approver() { APPROVER_PREFIX } else { "" });
+        count_report(&self.monitor, &metadata, &report, &details);
         if report.region.is_empty() {
             report.region = self.router.region_name(self.router.shards().region());
         }
-        Ok(Response::new(self.diagnoses.diagnose(&self.health.recent().await, &report)?.into()))
+        Ok(Response::new(self.diagnoses.diagnose(&self.health.recent().await, &report, &details)?.into()))
     }
 
     async fn get_ticket(&self, request: Request<pb::GetTicketRequest>) -> RpcResult<pb::GetTicketReply> {
@@ -87,6 +101,7 @@ impl StatusService {
             env: shared.env.clone(),
             router: shared.router.clone(),
             health: shared.health.clone(),
+            monitor: shared.monitor.clone(),
             diagnoses: Diagnoses::new(shared),
             lookups: Lookups::new(shared),
         }

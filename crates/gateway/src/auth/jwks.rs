@@ -155,6 +155,8 @@ impl KeyCache {
                 tracing::warn!(jwks = %self.source, %error, "cannot load the identity provider's keys");
             }
         }
+        let age = self.keys.lock().as_ref().map_or(AGE_MAX, |(_, loaded_at)| loaded_at.elapsed());
+        metrics::gauge!(crate::metrics::JWKS_VALID).set(AGE_MAX.saturating_sub(age).as_secs_f64());
         is_ok
     }
 

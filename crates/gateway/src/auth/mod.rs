@@ -4,10 +4,13 @@ pub(crate) mod jwks;
 pub(crate) mod owner;
 pub(crate) mod session;
 
+use kindred_health::steps::GatewayRefusal;
 use kindred_wire::reason::Reason;
 use kindred_wire::status::{Failure, WHY};
 use serde_json::Value;
 use tonic::Status;
+
+use crate::health::Refused;
 
 /// How much of a caller's value an error repeats.
 const QUOTED_BYTES_MAX: usize = 200;
@@ -23,6 +26,16 @@ pub(crate) enum Credential {
 impl Credential {
     /// `why` must not quote the credential.
     pub(crate) fn invalid(self, why: impl ToString) -> Status {
+        let reason = match self {
+            Self::Token => GatewayRefusal::Token,
+            Self::Dpop => GatewayRefusal::Proof,
+            Self::OwnerToken => GatewayRefusal::Login,
+        };
+        Refused::new(reason).mark(self.outdated(why))
+    }
+
+    /// The same error for a credential that clients renew as a matter of routine. Health does not count it.
+    fn outdated(self, why: impl ToString) -> Status {
         let name = match self {
             Self::Token => "token",
             Self::Dpop => "dpop",

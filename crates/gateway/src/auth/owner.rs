@@ -10,12 +10,14 @@ use kindred_client::dpop::{self, Scheme};
 use kindred_core::env::Env;
 use kindred_core::id::AccountId;
 use kindred_core::limits::ACCOUNT_ID_BYTES_MAX;
+use kindred_health::steps::GatewayRefusal;
 use serde_json::Value;
 use tonic::Status;
 
 use super::jwks::{JwksSource, KeyCache};
 use super::{Credential, quoted, quoted_claim};
 use crate::cluster::unavailable;
+use crate::health::Refused;
 use crate::rpc::not_allowed;
 use crate::{Error, Ownership};
 
@@ -59,10 +61,13 @@ impl Owner {
         match self {
             Self::Of(own, _) if own.as_bytes() != account => {
                 let [own, named] = [own.as_bytes(), account].map(|id| quoted(&String::from_utf8_lossy(id).into()));
-                Err(not_allowed(&format!(
-                    "the identity provider's JWT is for another account, {own} and not {named}; sign in as the \
+                Err(not_allowed(
+                    GatewayRefusal::Login,
+                    &format!(
+                        "the identity provider's JWT is for another account, {own} and not {named}; sign in as the \
                      account's owner, or check --account-claim"
-                )))
+                    ),
+                ))
             }
             _ => Ok(()),
         }
@@ -93,6 +98,7 @@ impl Owners {
     pub(crate) async fn authenticate(&self, headers: &HeaderMap, purpose: Purpose, env: &Env) -> Result<Owner, Status> {
         match self {
             Self::Open { allows_account_recovery: false } if purpose == Purpose::Recover => Err(not_allowed(
+                GatewayRefusal::Method,
                 "account recovery needs an identity provider, and this gateway has none; \
                      ask the operator to replace the primary",
             )),
@@ -121,8 +127,10 @@ impl IdentityProvider {
             return Err(invalid(&format!("is not signed with RSA, ECDSA or EdDSA, but with {:?}", header.alg)));
         }
         let candidates = keys.find(header.kid.as_deref(), header.alg).await;
-        let candidates =
-            candidates.ok_or_else(|| unavailable("the gateway cannot load the identity provider's keys"))?;
+        let candidates = candidates.ok_or_else(|| {
+            let error = unavailable("the gateway cannot load the identity provider's keys");
+            Refused::new(GatewayRefusal::LoginKeys).mark(error)
+        })?;
         let offset_of = |name| {
             let claims = jsonwebtoken::dangerous::insecure_decode_claims(jwt).unwrap_or_default();
             offset(&claims, name, env.clock.wall_ms() as f64 / 1_000.0)
@@ -146,7 +154,8 @@ impl IdentityProvider {
             }
         }
         let kid = quoted(&header.kid.into());
-        Err(invalid(&format!("is not signed by any of the provider's published keys (--jwks); its `kid` is {kid}")))
+        let problem = format!("is not signed by any of the provider's published keys (--jwks); its `kid` is {kid}");
+        Err(Refused::of_value(GatewayRefusal::LoginKeys, &kid).mark(invalid(&problem)))
     }
 
     fn decode(&self, jwt: &str, algorithm: Algorithm, key: &DecodingKey) -> Result<Value, ErrorKind> {
@@ -175,14 +184,14 @@ impl IdentityProvider {
             }
         }
         if purpose == Purpose::Recover && !is_recent("iat") {
-            return Err(invalid(&format!(
+            return Err(challenge(&format!(
                 "was not issued (`iat`) in the last {max_s} s, as recovery requires; sign in again ({})",
                 offset(claims, "iat", now_s)
             )));
         }
         // A refreshed token is new, but its login is not.
         if purpose == Purpose::Recover && !claims["auth_time"].is_null() && !is_recent("auth_time") {
-            return Err(invalid(&format!(
+            return Err(challenge(&format!(
                 "comes from a login (`auth_time`) that is older than {max_s} s; sign in again with `max_age=0` ({})",
                 offset(claims, "auth_time", now_s)
             )));
@@ -232,6 +241,11 @@ fn invalid(problem: &str) -> Status {
     Credential::OwnerToken.invalid(format!("the identity provider's JWT {problem}"))
 }
 
+/// Unlike [`invalid`], no loss: an app is meant to answer it with a new login.
+fn challenge(problem: &str) -> Status {
+    Credential::OwnerToken.outdated(format!("the identity provider's JWT {problem}"))
+}
+
 fn offset(claims: &Value, name: &str, now_s: f64) -> String {
     let Some(at_s) = claims[name].as_f64() else { return format!("`{name}` is not a number") };
     let direction = if at_s > now_s { "ahead of" } else { "behind" };
@@ -239,15 +253,20 @@ fn offset(claims: &Value, name: &str, now_s: f64) -> String {
 }
 
 fn expired(offset: &str) -> Status {
-    invalid(&format!("has expired; sign in again ({offset})"))
+    Refused::of_value(GatewayRefusal::LoginTime, offset)
+        .mark(invalid(&format!("has expired; sign in again ({offset})")))
 }
 
 fn from_the_future(offset: &str) -> Status {
-    invalid(&format!("is not valid yet ({offset}); check the clocks of the gateway and the provider"))
+    let error = invalid(&format!("is not valid yet ({offset}); check the clocks of the gateway and the provider"));
+    Refused::of_value(GatewayRefusal::LoginTime, offset).mark(error)
 }
 
 fn mismatch(jwt: &str, claim: &str, flag: &str, expected: &str) -> Status {
-    invalid(&format!("has `{claim}` {}, but the gateway expects {expected} ({flag})", quoted_claim(jwt, claim)))
+    let seen = quoted_claim(jwt, claim);
+    let reason = if claim == "aud" { GatewayRefusal::LoginAudience } else { GatewayRefusal::LoginIssuer };
+    let error = invalid(&format!("has `{claim}` {seen}, but the gateway expects {expected} ({flag})"));
+    Refused::of_value(reason, &seen).mark(error)
 }
 
 #[cfg(test)]
@@ -262,6 +281,7 @@ mod tests {
         let status = mismatch("e30.eyJhdWQiOlsiaW9zIl19.AA", "aud", "--jwt-audience", "web");
         let both = r#"has `aud` ["ios"], but the gateway expects web (--jwt-audience)"#;
         assert!(status.message().contains(both), "{}", status.message());
+        assert_eq!(Refused::of(&status).unwrap().to_string(), "GATEWAY_LOGIN_AUDIENCE");
     }
 
     #[test]

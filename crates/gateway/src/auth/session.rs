@@ -5,6 +5,7 @@ use futures::StreamExt as _;
 use kindred_admission::Scope;
 use kindred_client::dpop::{self, Scheme};
 use kindred_core::id::PublicKey;
+use kindred_health::steps::GatewayRefusal;
 use kindred_wire::convert::raw;
 use kindred_wire::pb::error::v1::Reason as PbReason;
 use kindred_wire::pb::session::v1 as pb;
@@ -19,6 +20,7 @@ use tonic::metadata::MetadataMap;
 use super::{Credential, quoted, quoted_claim};
 use crate::State;
 use crate::cluster::unavailable;
+use crate::health::Refused;
 use crate::rpc::methods::VALIDATE;
 use crate::rpc::{Call, decode_reply, not_allowed};
 
@@ -43,7 +45,8 @@ impl Caller {
 
     pub(crate) fn require_live_in(&self, account: &[u8]) -> Result<(), Status> {
         if self.claims.account.as_bytes() != account {
-            return Err(not_allowed("the token is for another account; a device may read only its own"));
+            let why = "the token is for another account; a device may read only its own";
+            return Err(not_allowed(GatewayRefusal::Token, why));
         }
         self.denial.clone().map_or(Ok(()), Err)
     }
@@ -73,6 +76,7 @@ pub(crate) async fn authenticate(call: &Call) -> Result<Caller, Status> {
     if let Some(proof) = proof {
         verifier.consume(proof).map_err(|error| dpop_error(verifier, error))?;
     }
+    call.account.get_or_init(|| claims.account.clone());
     Ok(Caller { token: request.token.to_owned(), claims, set_version, denial })
 }
 
@@ -124,7 +128,7 @@ fn denial(verdict: Option<Verdict>, claims: &Claims, now_s: u64) -> Result<Optio
             if matches!(doubt.reason(), PbReason::SessionUnknown | PbReason::AccountNotFound) =>
         {
             Err(Credential::Token
-                .invalid("the cluster does not know the token's session; the device must renew the token"))
+                .outdated("the cluster does not know the token's session; the device must renew the token"))
         }
         Some(Verdict::Undetermined(_)) | None => Err(undetermined()),
     }
@@ -135,23 +139,26 @@ fn undetermined() -> Status {
 }
 
 fn token_error(problem: pb::TokenProblem) -> Status {
-    Credential::Token.invalid(TokenError::from_proto(problem).unwrap_or(TokenError::Unreadable))
+    let error = TokenError::from_proto(problem).unwrap_or(TokenError::Unreadable);
+    if error.is_stale() { Credential::Token.outdated(error) } else { Credential::Token.invalid(error) }
 }
 
 fn url_error(proof: &str, url: &str) -> Status {
     let seen = quoted_claim(proof, "htu");
     let expected = quoted(&serde_json::Value::from(url));
-    Credential::Dpop.invalid(format!(
+    let error = Credential::Dpop.invalid(format!(
         "the DPoP proof is for another URL: its htu is {seen}, and the gateway expected {expected}; if a proxy changes \
          the scheme, host or path, the gateway's operator must set --public-url"
-    ))
+    ));
+    Refused::of_value(GatewayRefusal::ProofUrl, &seen).mark(error)
 }
 
 fn dpop_error(verifier: &dpop::Verifier, error: dpop::Error) -> Status {
     match verifier.nonce().filter(|_| error.needs_nonce()) {
         Some(nonce) => Failure::new(Reason::NonceStale).with("dpop_nonce", nonce).with(WHY, error).into(),
         None if error == dpop::Error::Overloaded => {
-            Failure::new(Reason::Overloaded).with(SCOPE, Scope::Gateway.name()).with(WHY, error).into()
+            let failure = Failure::new(Reason::Overloaded).with(SCOPE, Scope::Gateway.name()).with(WHY, error);
+            Refused::retryable(GatewayRefusal::Busy).mark(failure)
         }
         None => Credential::Dpop.invalid(error),
     }
@@ -200,6 +207,12 @@ mod tests {
         for verdict in [None, ended(None), suspended(true, key), doubt(PbReason::SignedOut)] {
             assert_eq!(reason(verdict, 0), Some(Reason::ShardUnavailable));
         }
+    }
+
+    #[test]
+    fn an_expired_token_is_no_refusal_but_a_forged_one_is() {
+        let problems = [pb::TokenProblem::TokenExpired, pb::TokenProblem::TokenSignature];
+        assert_eq!(problems.map(|problem| Refused::of(&token_error(problem)).is_some()), [false, true]);
     }
 
     #[test]

@@ -16,12 +16,14 @@ use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use http::uri::PathAndQuery;
 use kindred_admission::Scope;
+use kindred_health::steps::GatewayRefusal;
 use kindred_wire::net::{Net, channel};
 use kindred_wire::nonce;
 use kindred_wire::pb::edge::v1::multiplex_request::Action;
 use kindred_wire::reason::Reason;
 use kindred_wire::resend::resend_if_unsent;
 use kindred_wire::status::{self, Failure, SCOPE, WHY};
+use kindred_wire::tls::Expiry;
 use kindred_wire::trace::{self, Span};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
@@ -35,6 +37,7 @@ use tonic_health::pb::health_client::HealthClient;
 use self::buffer::Events;
 use self::multiplex::Multiplexer;
 use self::pool::Pool;
+use crate::health::Refused;
 use crate::rpc::codec::BytesCodec;
 use crate::rpc::methods::{Kind, Method};
 use crate::{Config, Error};
@@ -125,11 +128,10 @@ impl Cluster {
         method: &Method,
         attempt: impl Fn(&'a Node) -> F,
     ) -> Result<T, Status> {
-        let mut nodes: Vec<_> = self.nodes.iter().collect();
-        nodes.sort_by_cached_key(|node| (!node.is_serving(), !node.can_answer()));
         let started = Instant::now();
         let mut last = None;
-        for node in nodes {
+        let no_node = || Refused::retryable(GatewayRefusal::NoNode);
+        for node in self.best_first() {
             let time_left = self.call_timeout.saturating_sub(started.elapsed());
             if started.elapsed() > FAILOVER_TIMEOUT || time_left.is_zero() {
                 break;
@@ -151,12 +153,27 @@ impl Cluster {
                 None => {
                     node.record_health(Err(&status));
                     if method.kind == Kind::Write && !is_connect_error(&status) {
-                        return Err(Failure::new(Reason::OutcomeUnknown).into());
+                        return Err(no_node().mark(Failure::new(Reason::OutcomeUnknown)));
                     }
                 }
             }
         }
-        Err(last.unwrap_or_else(|| unavailable("the gateway cannot reach the cluster")))
+        Err(last.unwrap_or_else(|| no_node().mark(unavailable("the gateway cannot reach the cluster"))))
+    }
+
+    fn best_first(&self) -> Vec<&Node> {
+        let mut nodes: Vec<_> = self.nodes.iter().collect();
+        nodes.sort_by_cached_key(|node| (!node.is_serving(), !node.can_answer()));
+        nodes
+    }
+
+    /// A connection to each node, in the order in which to try them.
+    pub(crate) fn connections(&self) -> Vec<Arc<Channel>> {
+        self.best_first().into_iter().filter_map(|node| node.urgent_connections.connection()).collect()
+    }
+
+    pub(crate) fn certificate_expiry(&self) -> Option<Expiry> {
+        self.net.certificate_expiry()
     }
 
     /// Checks every node until dropped, so that calls avoid failed nodes and return to the preferred one.
@@ -216,7 +233,7 @@ impl Node {
                 );
             }
             let why = "the gateway has no room for another stream to a node; keep the credentials and try again";
-            return Err(Failure::new(Reason::Overloaded).with(WHY, why).into());
+            return Err(Refused::retryable(GatewayRefusal::Busy).mark(Failure::new(Reason::Overloaded).with(WHY, why)));
         }
         Ok(Box::pin(self.call(method, message, metadata)).await?.map(buffer::buffered))
     }

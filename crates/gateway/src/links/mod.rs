@@ -18,10 +18,11 @@ use tower::ServiceExt as _;
 
 pub use self::android::AndroidApps;
 pub use self::apple::AppleApp;
+pub(crate) use self::page::content_security_policy;
 pub use self::page::{AppName, FallbackPage, StoreUrl};
 pub use self::url::LinkUrl;
 use crate::rpc::methods;
-use crate::{PublicUrl, summary};
+use crate::{PublicUrl, status};
 
 /// Most Android fingerprints, and most Apple apps.
 const APPS_MAX: usize = 64;
@@ -81,7 +82,7 @@ fn page_paths<'a>(link: &'a LinkUrl, public_url: Option<&PublicUrl>) -> Result<B
         .filter(|rest| rest.starts_with('/'))
         .collect();
     let is_taken =
-        |path: &str| [summary::PATH, android::PATH, apple::PATH].contains(&path) || methods::find(path, &[]).is_some();
+        |path: &str| [status::PATH, android::PATH, apple::PATH].contains(&path) || methods::find(path, &[]).is_some();
     if let Some(path) = paths.iter().find(|path| is_taken(path)) {
         return Err(format!("the gateway already serves {path}; give the link URL another path, such as /link"));
     }
@@ -91,7 +92,7 @@ fn page_paths<'a>(link: &'a LinkUrl, public_url: Option<&PublicUrl>) -> Result<B
 fn resource(media_type: &str, body: String) -> MethodRouter {
     let headers = [
         (CONTENT_TYPE, media_type.to_owned()),
-        (CONTENT_SECURITY_POLICY, page::content_security_policy()),
+        (CONTENT_SECURITY_POLICY, content_security_policy(page::STYLE)),
         (REFERRER_POLICY, "no-referrer".to_owned()),
         (CACHE_CONTROL, "max-age=300".to_owned()),
     ];

@@ -9,7 +9,7 @@ use http::Uri;
 use kindred_core::crypto::canonical::sha256;
 
 /// It is inline, so that the page needs no second route through a proxy.
-const STYLE: &str = include_str!("page.css");
+pub(super) const STYLE: &str = include_str!("page.css");
 const APP_NAME_CHARS_MAX: usize = 64;
 const STORE_URL_BYTES_MAX: usize = 512;
 
@@ -38,9 +38,9 @@ impl FallbackPage {
     }
 }
 
-/// Allows the page's own style and nothing else.
-pub(super) fn content_security_policy() -> String {
-    let style = STANDARD.encode(sha256(&[STYLE.as_bytes()]).0);
+/// Allows a page's inline style and nothing else.
+pub(crate) fn content_security_policy(style: &str) -> String {
+    let style = STANDARD.encode(sha256(&[style.as_bytes()]).0);
     format!(
         "default-src 'none'; style-src 'sha256-{style}'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
     )

@@ -7,7 +7,8 @@ pub(crate) mod pacer;
 mod rejection;
 
 use std::convert::Infallible;
-use std::sync::{Arc, LazyLock};
+use std::net::IpAddr;
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -26,9 +27,10 @@ use self::client::Peer;
 use self::origin::PublicUrl;
 pub(crate) use self::rejection::Rejection;
 use crate::auth::quoted;
+use crate::health::{User, step_of};
 use crate::quota::{Holder, Lane};
 use crate::rpc::{self, methods};
-use crate::{Config, Limits, State, summary};
+use crate::{Config, Limits, State, status};
 
 pub(crate) const HEADER_BYTES_MAX: u32 = 16 * 1024;
 const EXPOSED_HEADERS: [&str; 6] = [
@@ -78,6 +80,7 @@ struct Context {
     state: Arc<State>,
     routes: axum::Router,
     peer: Peer,
+    client: IpAddr,
     protocol: Option<Protocol>,
     /// `None` if none is configured and the request has no valid `Host`.
     url: Option<PublicUrl>,
@@ -93,18 +96,16 @@ pub(crate) async fn respond(
 ) -> Response {
     let (parts, body) = request.into_parts();
     let protocol = Protocol::of(&parts);
-    let version = parts.version;
     let is_https = state.tls.is_some() || peer.forwards_https(&parts.headers);
     let url = state.config.public_url.as_ref().map(|urls| urls.for_request(&parts));
     let url = url.or_else(|| PublicUrl::of_request(&parts, is_https));
-    if !origin::is_allowed(&parts, url.as_ref(), &state.config.origins) {
-        return Rejection::Origin(quoted_header(&parts, ORIGIN)).into_response(protocol, version);
+    let client = peer.client_address(&parts.headers, &state.config.trusted_proxies);
+    let client = state.config.loopback_alias.filter(|_| client.is_loopback()).unwrap_or(client);
+    let context = Context { state, routes, peer, client, protocol, url, closing };
+    if !origin::is_allowed(&parts, context.url.as_ref(), &context.state.config.origins) {
+        return context.reject(&parts, Rejection::Origin(quoted_header(&parts, ORIGIN)));
     }
-    let context = Context { state, routes, peer, protocol, url, closing };
-    let service = tower::service_fn(move |request| {
-        let accepted = Box::pin(context.clone().accept(request));
-        async move { Ok::<_, Infallible>(accepted.await.unwrap_or_else(|why| why.into_response(protocol, version))) }
-    });
+    let service = tower::service_fn(move |request| Box::pin(context.clone().answer(request)));
     let Ok(mut response) = CORS.layer(service).oneshot(Request::from_parts(parts, body)).await;
     response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
@@ -121,11 +122,24 @@ static CORS: LazyLock<CorsLayer> = LazyLock::new(|| {
 });
 
 impl Context {
-    async fn accept(self, request: Request<Body>) -> Result<Response, Rejection> {
+    async fn answer(self, request: Request<Body>) -> Result<Response, Infallible> {
         let (mut parts, body) = request.into_parts();
+        let accepted = self.accept(&mut parts, body).await;
+        Ok(accepted.unwrap_or_else(|why| self.reject(&parts, why)))
+    }
+
+    fn reject(&self, request: &Parts, why: Rejection) -> Response {
+        if let Some(refused) = why.refused() {
+            let user = User { headers: &request.headers, address: self.client, account: None };
+            self.state.counts.refusal(user, step_of(request.uri.path()), &refused);
+        }
+        why.into_response(self.protocol, request.version)
+    }
+
+    /// Leaves `parts` to the caller if it rejects the request.
+    async fn accept(&self, parts: &mut Parts, body: Body) -> Result<Response, Rejection> {
         let State { config, quotas, env, dpop, .. } = &*self.state;
-        let client = self.peer.client_address(&parts.headers, &config.trusted_proxies);
-        let client = config.loopback_alias.filter(|_| client.is_loopback()).unwrap_or(client);
+        let client = self.client;
         let method = methods::find(parts.uri.path(), &config.methods);
         let lane = method.map_or(Lane::Other, methods::Method::lane);
         let quota = quotas.calls(lane);
@@ -136,16 +150,13 @@ impl Context {
         let permit = quota.in_progress.acquire(Some(Holder::address(client))).map_err(Rejection::Concurrency)?;
         let response = match (self.protocol, method) {
             (Some(_), None) => return Err(unknown_method(parts.uri.path(), config)),
-            (None, Some(_)) => return Err(wrong_protocol(&parts)),
-            (None, None)
-                if parts.uri.path() == summary::PATH
-                    && methods::find(methods::GET_SUMMARY.path, &config.methods).is_some() =>
-            {
-                Box::pin(summary::respond(&self.state.cluster, &parts.method, client)).await
+            (None, Some(_)) => return Err(wrong_protocol(parts)),
+            (None, None) if status::is_served(parts.uri.path(), config) => {
+                Box::pin(status::respond(&self.state, parts, client)).await
             }
             (None, None) => {
                 let body = read_body(body, &config.limits).await?;
-                let Ok(response) = self.routes.oneshot(Request::from_parts(parts, body)).await;
+                let Ok(response) = self.routes.clone().oneshot(take_request(parts, body)).await;
                 response
             }
             (Some(protocol), Some(method)) => {
@@ -163,12 +174,13 @@ impl Context {
                     method,
                     client,
                     peer: self.peer,
-                    url: self.url.map(|url| url.join(method.path)).unwrap_or_default(),
+                    url: self.url.as_ref().map(|url| url.join(method.path)).unwrap_or_default(),
                     headers: parts.headers.clone(),
-                    closing: self.closing,
+                    closing: self.closing.clone(),
+                    account: OnceLock::new(),
                     state: self.state.clone(),
                 };
-                let serve = move || call.serve(Request::from_parts(parts, body));
+                let serve = move || call.serve(take_request(parts, body));
                 let refusal = |retry_after| Rejection::Pacing { retry_after, dpop_nonce: dpop.nonce() };
                 match lane.is_paced() {
                     true => quotas.reconnects.run(may_overtake, serve).await.map_err(refusal)?,
@@ -181,6 +193,10 @@ impl Context {
         let is_stream = method.is_some_and(|method| method.kind == methods::Kind::Watch);
         Ok(if is_stream { response } else { keep_until_sent(response, permit) })
     }
+}
+
+fn take_request(parts: &mut Parts, body: Body) -> Request<Body> {
+    Request::from_parts(std::mem::replace(parts, Request::new(()).into_parts().0), body)
 }
 
 fn unknown_method(path: &str, config: &Config) -> Rejection {

@@ -68,6 +68,12 @@ impl FromStr for AllowedOrigin {
     }
 }
 
+impl fmt::Display for AllowedOrigin {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}{}", self.origin, if self.is_any_port { ":*" } else { "" })
+    }
+}
+
 impl AllowedOrigin {
     fn matches(&self, other: &Origin) -> bool {
         let Origin { scheme, host, port } = &self.origin;
@@ -127,6 +133,10 @@ impl PublicUrl {
 
     pub(crate) fn join(&self, path: &str) -> String {
         format!("{}{}{path}", self.origin, self.prefix)
+    }
+
+    pub(crate) fn all(&self) -> impl Iterator<Item = String> {
+        std::iter::once(self).chain(&self.others).map(|url| url.join(""))
     }
 
     /// The path prefix of each URL, which may be empty.

@@ -6,11 +6,13 @@ use axum::response::{IntoResponse as _, Response};
 use http::header::{CONNECTION, CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderValue, StatusCode, Version};
 use kindred_admission::{Refusal, Scope};
+use kindred_health::steps::GatewayRefusal;
 use kindred_wire::convert::Invalid;
 use kindred_wire::reason::Reason;
 use kindred_wire::status::{Failure, SCOPE, WHY};
 
 use super::Protocol;
+use crate::health::Refused;
 use crate::metrics;
 use crate::quota::Exceeded;
 
@@ -104,10 +106,28 @@ impl Rejection {
         }
     }
 
+    /// `None` for pacing, which is routine after a restart.
+    pub(crate) fn refused(&self) -> Option<Refused> {
+        Some(match self {
+            Self::Origin(seen) => Refused::of_value(GatewayRefusal::Origin, seen),
+            Self::Concurrency(exceeded) => exceeded.refused(),
+            Self::Rate(_) => Refused::retryable(GatewayRefusal::Rate),
+            Self::Pacing { .. } => return None,
+            Self::Method(seen) => Refused::of_value(GatewayRefusal::Method, seen),
+            Self::Prefix(seen) => Refused::of_value(GatewayRefusal::Path, seen),
+            Self::ContentType(seen) => Refused::of_value(GatewayRefusal::Request, seen),
+            Self::HeaderSize(_) | Self::BodySize(..) => Refused::new(GatewayRefusal::Size),
+            Self::BodyIncomplete => Refused::retryable(GatewayRefusal::Request),
+        })
+    }
+
     pub(crate) fn into_status(self) -> tonic::Status {
         let (cause, _, failure) = self.describe();
         metrics::record_rejection(cause);
-        failure.into()
+        match self.refused() {
+            Some(refused) => refused.mark(failure),
+            None => failure.into(),
+        }
     }
 
     /// A gRPC client gets an ordinary Kindred error, which needs the HTTP status 200. Others get the status and text.

@@ -21,6 +21,7 @@ use tonic::{Response, Status};
 
 use super::methods::Method;
 use super::redact::Redact as _;
+use super::watch::STREAM_MS_HEADER;
 use super::{Call, CallResult, decode_reply, encode};
 use crate::State;
 use crate::auth::session::{self, Caller};
@@ -37,7 +38,7 @@ impl Call {
         if request.from_set_version > caller.set_version {
             return Err(Failure::new(Reason::SetVersionConflict).with("current", caller.set_version).into());
         }
-        let holder = Holder::Session(caller.claims.session);
+        let session = caller.claims.session;
         let mut watch = Box::new(AccountWatch {
             state: self.state.clone(),
             method: self.method,
@@ -52,12 +53,13 @@ impl Call {
         });
         let open = async move {
             watch.open(self.metadata()?).await?;
+            self.state.counts.watch(self.user(), session, self.headers.contains_key(STREAM_MS_HEADER));
             let replies = stream::try_unfold(watch, |mut watch| async move {
                 Ok::<_, Status>(watch.next().await?.map(|reply| (reply, watch)))
             });
             Ok(Response::new(replies.boxed()))
         };
-        self.open_stream(holder, open).await
+        self.open_stream(Holder::Session(session), open).await
     }
 }
 

@@ -2,18 +2,19 @@
 
 use std::net::IpAddr;
 
-use kindred_wire::app::{APP_METADATA, App};
 use kindred_wire::caller::{
     CLIENT_ADDRESS_METADATA, CONFIRM_INCIDENT_METADATA, LOCATION_METADATA, ORIGIN_METADATA, PLACE_METADATA,
     TICKET_VERSION_METADATA,
 };
 use kindred_wire::convert::Invalid;
+use kindred_wire::labels::GATEWAY_METADATA;
 use kindred_wire::status::Failure;
 use tonic::Status;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
-use super::Call;
 use super::methods::{Access, Kind};
+use super::{Call, malformed};
+use crate::health::{client_app, client_labels};
 use crate::place;
 use crate::request::origin;
 
@@ -34,18 +35,24 @@ impl Call {
         }
         if let Some(value) = self.headers.get(CONFIRM_INCIDENT_METADATA).filter(|_| self.method.kind == Kind::Write) {
             let id = value.to_str().ok().and_then(|text| text.trim().parse::<u64>().ok()).ok_or_else(|| {
-                Failure::from(Invalid(CONFIRM_INCIDENT_METADATA)).expecting("the id of an incident, such as 1")
+                malformed(
+                    Failure::from(Invalid(CONFIRM_INCIDENT_METADATA)).expecting("the id of an incident, such as 1"),
+                )
             })?;
             metadata.insert(CONFIRM_INCIDENT_METADATA, id.into());
         }
         if let Some(value) = self.headers.get(TICKET_VERSION_METADATA).filter(|_| self.method.kind == Kind::Watch) {
             let version = value.to_str().ok().and_then(|text| text.parse::<u64>().ok()).ok_or_else(|| {
-                Failure::from(Invalid(TICKET_VERSION_METADATA)).expecting("a ticket's version, such as 1")
+                malformed(Failure::from(Invalid(TICKET_VERSION_METADATA)).expecting("a ticket's version, such as 1"))
             })?;
             metadata.insert(TICKET_VERSION_METADATA, version.into());
         }
-        if let Some(app) = self.headers.get(APP_METADATA).and_then(|value| App::parse(value.to_str().ok()?)) {
+        if let Some(app) = client_app(&self.headers) {
             app.add_to(&mut metadata);
+        }
+        client_labels(&self.headers).add_to(&mut metadata);
+        if let Ok(name) = self.state.config.name.as_str().parse() {
+            metadata.insert(GATEWAY_METADATA, name);
         }
         Ok(metadata)
     }

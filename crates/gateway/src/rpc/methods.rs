@@ -24,6 +24,8 @@ pub(crate) const GET_SUMMARY: Method = Method::if_public(row_of("/kindred.status
 
 pub(crate) const WATCH_TICKET: Method = Method::if_public(row_of("/kindred.pairing.v1.Pairing/WatchTicket")).unwrap();
 
+pub(crate) const RENEW_TOKEN: Method = Method::if_public(row_of("/kindred.session.v1.Session/RenewToken")).unwrap();
+
 pub(crate) const LIST_SESSIONS: Method = Method::if_public(row_of("/kindred.session.v1.Session/ListSessions")).unwrap();
 
 static METHODS: LazyLock<Vec<Method>> =

@@ -1,7 +1,7 @@
 //! Serves one call to an allowed method: applies the method's access rule, forwards it and relays the replies.
 //!
-//! **Invariant:** of the client's metadata, only its app, its page's origin, the id of a confirmed incident and the
-//! version of a watched ticket reach a node, and its trace id if the gateway samples the call.
+//! **Invariant:** of the client's metadata, only its app and labels, its page's origin, the id of a confirmed incident
+//! and the version of a watched ticket reach a node, and its trace id if the gateway samples the call.
 
 mod account_watch;
 pub(crate) mod codec;
@@ -15,13 +15,15 @@ mod writes;
 
 use std::convert::Infallible;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use axum::body::Body;
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use http::header::CACHE_CONTROL;
 use http::{HeaderMap, HeaderValue};
+use kindred_core::id::AccountId;
+use kindred_health::steps::GatewayRefusal;
 use kindred_wire::calls::REQUEST_BYTES_MAX;
 use kindred_wire::codec::DecodedSize;
 use kindred_wire::convert::Invalid;
@@ -36,10 +38,11 @@ use tower::{Layer as _, ServiceExt as _};
 
 use self::codec::BytesCodec;
 pub(crate) use self::metadata::client_metadata;
-use self::methods::{Access, Kind, Method, WATCH_TICKET};
+use self::methods::{Access, Kind, Method, RENEW_TOKEN, WATCH_TICKET};
 use self::redact::Redact;
 use crate::State;
 use crate::cluster::{Replies, unavailable};
+use crate::health::{Refused, User, step_of};
 use crate::request::client::Peer;
 
 type CallResult = Result<Response<Replies>, Status>;
@@ -54,6 +57,19 @@ pub(crate) struct Call {
     pub(crate) url: String,
     /// Cancelled when the client's connection is about to close.
     pub(crate) closing: CancellationToken,
+    /// Set once the caller's token has been verified.
+    pub(crate) account: OnceLock<AccountId>,
+}
+
+/// Counts a call whose client gives up, as it does before the gateway would if the nodes hang.
+struct Unanswered<'a>(&'a Call);
+
+impl Drop for Unanswered<'_> {
+    fn drop(&mut self) {
+        if !self.0.state.cluster.can_answer() {
+            self.0.count(&Refused::retryable(GatewayRefusal::NoNode));
+        }
+    }
 }
 
 impl Call {
@@ -87,6 +103,8 @@ impl Call {
         let mut outcome = "OK";
         if let Some(mut error) = Status::from_header_map(response.headers()) {
             if Reason::of(&error).is_none() {
+                let is_large = matches!(error.code(), Code::OutOfRange | Code::ResourceExhausted);
+                self.count(&Refused::new(if is_large { GatewayRefusal::Size } else { GatewayRefusal::Request }));
                 error = framing_error(&error);
                 let _ = error.add_header(response.headers_mut());
             }
@@ -105,9 +123,11 @@ impl Call {
     }
 
     async fn relay(self: Arc<Self>, message: Bytes) -> CallResult {
+        let unanswered = Unanswered(&self);
         let result = match self.method.access {
             Access::Unchecked if self.method.path == WATCH_TICKET.path => self.watch_ticket(message).await,
             Access::Unchecked => self.forward(message).await,
+            Access::Proof if self.method.path == RENEW_TOKEN.path => self.renew_token(message).await,
             Access::Proof | Access::ScanTicket => self.signed(message).await,
             Access::OpenTicket => self.open_ticket(message).await,
             Access::GetNonce => self.get_nonce(message).await,
@@ -116,7 +136,19 @@ impl Call {
             Access::Unlink => self.unlink(message).await,
             Access::Session(query) => self.read(query, message).await,
         };
+        std::mem::forget(unanswered);
+        if let Some(refused) = result.as_ref().err().and_then(Refused::of) {
+            self.count(refused);
+        }
         Ok(result.map_err(redact::error)?.map(|replies| replies.map_err(redact::error).boxed()))
+    }
+
+    fn user(&self) -> User<'_> {
+        User { headers: &self.headers, address: self.client, account: self.account.get().map(AccountId::as_bytes) }
+    }
+
+    fn count(&self, refused: &Refused) {
+        self.state.counts.refusal(self.user(), step_of(self.method.path), refused);
     }
 
     async fn forward(&self, message: Bytes) -> CallResult {
@@ -142,6 +174,7 @@ fn framing_error(error: &Status) -> Status {
 /// Decodes a request as the node will. The error of a malformed one gets its reason in [`framing_error`].
 fn decode<M: Message + Default + DecodedSize>(message: &Bytes) -> Result<M, Status> {
     kindred_wire::codec::read(message.clone())
+        .map_err(|error| if Reason::of(&error).is_some() { malformed(error) } else { error })
 }
 
 fn encode(message: &impl Message) -> Bytes {
@@ -169,6 +202,10 @@ fn redacted<M: Message + Default + Redact + 'static>(response: Response<Replies>
     map_replies(response, M::redact)
 }
 
-pub(crate) fn not_allowed(why: &str) -> Status {
-    Failure::new(Reason::CallerNotAllowed).with(WHY, why).into()
+pub(crate) fn not_allowed(reason: GatewayRefusal, why: &str) -> Status {
+    Refused::new(reason).mark(Failure::new(Reason::CallerNotAllowed).with(WHY, why))
+}
+
+fn malformed(error: impl Into<Status>) -> Status {
+    Refused::new(GatewayRefusal::Request).mark(error)
 }

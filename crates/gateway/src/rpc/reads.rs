@@ -13,7 +13,7 @@ use kindred_wire::token::unverified_ids;
 
 use super::methods::Query;
 use super::redact::Redact as _;
-use super::{Call, CallResult, decode, encode, map_replies, redacted};
+use super::{Call, CallResult, decode, encode, malformed, map_replies, redacted};
 use crate::auth::session::{self, Caller};
 
 impl Call {
@@ -92,7 +92,7 @@ impl Call {
 }
 
 /// The account and session that a request asks about by token.
-fn token_ids(token: &str) -> Result<(Bytes, Bytes), Failure> {
-    let (account, session) = unverified_ids(token).ok_or(Invalid("token"))?;
+fn token_ids(token: &str) -> Result<(Bytes, Bytes), tonic::Status> {
+    let (account, session) = unverified_ids(token).ok_or_else(|| malformed(Failure::from(Invalid("token"))))?;
     Ok((raw(account.as_bytes()), raw(session.as_bytes())))
 }

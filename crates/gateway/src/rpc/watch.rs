@@ -16,7 +16,7 @@ use crate::request::Rejection;
 
 /// The request header with which a client polls: its stream ends after this many milliseconds. A proxy that holds back
 /// a response until it ends then delivers the events.
-const STREAM_MS_HEADER: &str = "kindred-stream-ms";
+pub(super) const STREAM_MS_HEADER: &str = "kindred-stream-ms";
 const STREAM_MS_MIN: u32 = 1_000;
 
 impl Call {

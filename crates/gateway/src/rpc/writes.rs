@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
+use kindred_core::id::SessionId;
+use kindred_health::steps::GatewayRefusal;
 use kindred_wire::caller::LOGIN_AGE_METADATA;
 use kindred_wire::pb::account::v1::{RegisterRequest, StartRecoveryRequest};
 use kindred_wire::pb::session::v1::{DeviceProof, GetNonceReply, GetNonceRequest, UnlinkReply, UnlinkRequest};
@@ -11,6 +13,7 @@ use tonic::{Response, Status};
 use super::{Call, CallResult, decode, encode, map_replies, not_allowed, redacted};
 use crate::auth::owner::{Owner, Purpose};
 use crate::auth::{Credential, session};
+use crate::health::User;
 use crate::nonce_cache::Position;
 
 /// The part that all signed requests share.
@@ -23,13 +26,25 @@ struct SignedRequest {
 /// Returns the request's proof. Without one, a node that takes the gateway for an operator would act on any account.
 fn require_proof(message: &Bytes) -> Result<DeviceProof, Status> {
     let request = SignedRequest::decode(message.clone()).map_err(|error| Status::internal(error.to_string()))?;
-    request.proof.ok_or_else(|| not_allowed("the request has no device proof; sign it with the device's key"))
+    request.proof.ok_or_else(|| {
+        not_allowed(GatewayRefusal::Request, "the request has no device proof; sign it with the device's key")
+    })
 }
 
 impl Call {
     pub(super) async fn signed(&self, message: Bytes) -> CallResult {
         require_proof(&message)?;
         self.forward(message).await
+    }
+
+    pub(super) async fn renew_token(&self, message: Bytes) -> CallResult {
+        let proof = require_proof(&message)?;
+        let response = self.forward(message).await?;
+        // The node has verified the proof.
+        if let Some(session) = SessionId::from_slice(&proof.session) {
+            self.state.counts.renewal(User { account: Some(&proof.account[..]), ..self.user() }, session);
+        }
+        Ok(response)
     }
 
     pub(super) async fn get_nonce(&self, message: Bytes) -> CallResult {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use axum::body::Body;
 use http::{HeaderMap, Version};
 use kindred_core::env::Env;
+use kindred_health::steps::{GatewayRefusal, Step};
 use kindred_http::{Connection, Ending, Handler};
 use kindred_wire::net::Stream;
 use rustls::server::Acceptor;
@@ -19,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 use super::activity::{Activity, Timeouts, TrackedStream};
 use super::handshakes::Handshakes;
 use crate::State;
+use crate::health::Refused;
 use crate::quota::Permit;
 use crate::request::client::Peer;
 use crate::request::{self, HEADER_BYTES_MAX, keep_until_sent};
@@ -82,7 +84,7 @@ impl Server {
         // Each poll of a token takes its lock, so the connections do not share one.
         let draining = self.draining.child_token();
         let read = self.state.config.limits.read_timeout;
-        let secured = Box::pin(draining.run_until_cancelled(timeout(read, self.secure(tcp)))).await;
+        let secured = Box::pin(draining.run_until_cancelled(timeout(read, self.secure(tcp, peer)))).await;
         let Some(Ok(Some((stream, is_http2)))) = secured else { return };
         // A proxy opens connections in advance, and fails a request that crosses the closing of an idle connection.
         let (first_request, idle) = if peer.is_trusted { (AGE_MAX, AGE_MAX) } else { (read, IDLE_TIMEOUT) };
@@ -132,7 +134,7 @@ impl Server {
     }
 
     /// Also returns whether the handshake has chosen HTTP/2.
-    async fn secure(&self, tcp: TcpStream) -> Option<(Stream, bool)> {
+    async fn secure(&self, tcp: TcpStream, peer: Peer) -> Option<(Stream, bool)> {
         tcp.set_nodelay(true).ok()?;
         // Without this option, which some sandboxes lack, the kernel retransmits for a quarter of an hour.
         #[cfg(target_os = "linux")]
@@ -141,9 +143,18 @@ impl Server {
         let hello = LazyConfigAcceptor::new(Acceptor::default(), tcp).await.ok()?;
         // This step signs, and in TLS 1.3 agrees on the key. It waits for no input, so no client can hold a turn.
         let accepting = self.handshakes.run(|| hello.into_stream(tls.config())).await;
-        let stream = accepting.await.ok()?;
+        let stream = accepting.await.inspect_err(|error| self.count_failed_handshake(peer, error)).ok()?;
         let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
         Some((Stream::new(stream), is_http2))
+    }
+
+    /// A client that refuses the certificate sends an alert. Other failures are mostly those of scanners and of lost
+    /// connections, so they are only in the totals.
+    fn count_failed_handshake(&self, peer: Peer, error: &std::io::Error) {
+        let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
+        let step = matches!(cause, Some(rustls::Error::AlertReceived(_))).then_some(Step::Open);
+        let refused = Refused::of_value(GatewayRefusal::Tls, &error.to_string());
+        self.state.counts.connection_refusal(peer.address, step, &refused);
     }
 }
 
@@ -231,7 +242,7 @@ mod tests {
         let _client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (tcp, _) = listener.accept().await.unwrap();
         let socket = socket2::SockRef::from(&tcp).try_clone().unwrap();
-        assert!(server().secure(tcp).await.is_some());
+        assert!(server().secure(tcp, Peer::new([127, 0, 0, 1].into(), &[])).await.is_some());
         assert_eq!(socket.tcp_user_timeout().unwrap(), Some(WRITE_TIMEOUT));
     }
 }

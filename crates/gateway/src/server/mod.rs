@@ -9,6 +9,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use kindred_health::steps::Step;
 use kindred_wire::accept::{Accept, accept_until};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -46,12 +47,13 @@ pub(crate) async fn run(
     let server = Server::new(state.clone(), routes);
     let mut connections = accept_until(listener, None, shutdown, |_, (stream, address), connections| {
         let peer = Peer::new(address.ip(), &state.config.trusted_proxies);
-        let Ok(permit) = state.quotas.connections.acquire((!peer.is_trusted).then_some(Holder::address(peer.address)))
-        else {
-            metrics::record_rejection("connections");
-            return;
-        };
-        connections.spawn(server.clone().serve(stream, peer, permit));
+        match state.quotas.connections.acquire((!peer.is_trusted).then_some(Holder::address(peer.address))) {
+            Ok(permit) => _ = connections.spawn(server.clone().serve(stream, peer, permit)),
+            Err(exceeded) => {
+                metrics::record_rejection("connections");
+                state.counts.connection_refusal(peer.address, Some(Step::Open), &exceeded.refused());
+            }
+        }
     })
     .await;
     server.drain();

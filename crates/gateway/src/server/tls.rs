@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use kindred_wire::tls::{Error, read_key_pair};
+use kindred_wire::metrics::{LISTENER_EXPIRING, LISTENER_EXPIRY};
+use kindred_wire::tls::{Error, Expiry, read_key_pair};
 use rustls::ServerConfig;
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
@@ -17,7 +18,7 @@ use crate::TlsFiles;
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
 pub struct ServerTls {
-    /// Names the listener in logs.
+    /// Names the listener in logs and metrics.
     listener: &'static str,
     files: TlsFiles,
     current: ArcSwap<Loaded>,
@@ -41,11 +42,19 @@ impl ServerTls {
         self.current.load().config.clone()
     }
 
+    pub(crate) fn expiry(&self) -> Option<Expiry> {
+        Expiry::of_chain(&self.current.load().chain, UnixTime::now())
+    }
+
     /// Reads the files every few seconds and on `trigger`, until dropped. A repeated error is logged once.
     pub async fn reload_loop(&self, trigger: &Notify) {
         let listener = self.listener;
         let mut last_error = None;
         loop {
+            if let Some(expiry) = self.expiry() {
+                metrics::gauge!(LISTENER_EXPIRY, "listener" => listener).set(expiry.not_after as f64);
+                metrics::gauge!(LISTENER_EXPIRING, "listener" => listener).set(f64::from(u8::from(expiry.is_due)));
+            }
             let _ = timeout(RELOAD_INTERVAL, trigger.notified()).await;
             let error = match read(&self.files) {
                 Ok(loaded) if loaded.chain == self.current.load().chain => None,

@@ -1,21 +1,27 @@
-//! Fits a model of faults to each outcome of a snapshot. [`crate::anomalies`] and [`crate::diagnosis`] read the same
+//! Fits a model of faults to each measure of a snapshot. [`crate::anomalies`] and [`crate::diagnosis`] read the same
 //! models, so the public status and a user's diagnosis rest on the same evidence.
 
 pub(crate) mod group;
+pub(crate) mod measure;
 pub(crate) mod regression;
 pub(crate) mod sample;
+pub(crate) mod weights;
 
 use std::sync::OnceLock;
 
-use self::group::{Dimension, Group, Names};
+use self::group::{Group, HOME_REGION, Names, POLICY, REGION};
+use self::measure::Measure;
 use self::regression::{Excess, Regression};
-use self::sample::Sample;
-use crate::outcome::{Outcome, sum};
+use self::sample::{Sample, Suspect};
+use self::weights::Weights;
+use crate::outcome::sum;
 use crate::snapshot::Snapshot;
-use crate::sources::to_set_aside;
+use crate::steps::{GatewayRefusal, Journey, Loss, Step, StepCount, UserGroup, from_funnel, labels};
 
-/// Most segments that are analysed. Those with the fewest attempts are left out.
+/// Most groups of users that are analysed. Those with the fewest attempts are left out.
 pub const CELLS_MAX: usize = 2048;
+/// The dimension of the whole service.
+pub(crate) const ALL: &str = "all";
 /// Most simultaneous faults that are told apart.
 pub const FAULTS_MAX: usize = 8;
 /// The device that is being linked.
@@ -32,8 +38,9 @@ const DRIFT_SHARE: f64 = 0.15;
 const RECOVERY_GAIN_MIN: f64 = 5.0;
 /// The share of its excess that may remain when a fault has ended.
 const RECOVERY_REST_MAX: f64 = 0.3;
-/// The preference for a region that has a shard without a leader, as a log-likelihood.
-const LEADERLESS_BONUS: f64 = 3.0;
+/// The preference for a region that has a shard without a leader, and for the gateway that refuses, as a
+/// log-likelihood.
+const LIKELY_BONUS: f64 = 3.0;
 
 /// A source with this many failures, and this share of all attempts, is so much of the service that it is not ignored.
 const DOMINANT_FAILURES_MIN: f64 = 8.0;
@@ -43,11 +50,17 @@ const DOMINANT_SHARE: f64 = 1.0 / 3.0;
 pub struct Analysis {
     pub snapshot: Snapshot,
     pub(crate) names: Names,
-    models: [OnceLock<Model>; Outcome::OF_PAIRINGS.len()],
+    /// The key of each of the snapshot's groups, of its baseline's groups and of its baseline's label totals.
+    keys: [Vec<Group>; 3],
+    models: Vec<(Measure, OnceLock<Model>)>,
 }
 
 pub(crate) struct Model {
-    pub outcome: Outcome,
+    pub measure: Measure,
+    /// See [`Measure::normal_rate_max`].
+    pub normal_rate_max: f64,
+    /// The users for whom each one in the sample stands.
+    pub scale: f64,
     pub sample: Sample,
     pub regression: Regression,
     /// Whether the cells have their usual rates.
@@ -76,74 +89,142 @@ impl Default for Analysis {
 }
 
 impl Analysis {
-    pub fn new(snapshot: Snapshot) -> Self {
-        let names = Names::new(snapshot.finest_segments().iter().chain(&snapshot.baseline.segments));
-        Self { snapshot, names, models: Default::default() }
+    pub fn new(mut snapshot: Snapshot) -> Self {
+        if !snapshot.counts_steps {
+            snapshot.groups = snapshot.user_groups().into_owned();
+            if snapshot.baseline.groups.is_empty() {
+                snapshot.baseline.groups = from_funnel(&snapshot.baseline.segments, &snapshot.baseline.sessions);
+            }
+        }
+        let names = Names::new(&snapshot.groups);
+        let lists = [&snapshot.groups, &snapshot.baseline.groups, &snapshot.baseline.label_totals];
+        let keys = lists.map(|groups| groups.iter().map(|group| names.key(&group.labels)).collect());
+        let measures = Journey::ALL.into_iter().flat_map(Journey::steps).flat_map(|step| {
+            let [now, past, _] = lists.map(|groups| groups.iter().filter_map(|group| group.step(*step)));
+            Measure::of_step(*step, now, past)
+        });
+        let models = measures.map(|measure| (measure, OnceLock::new())).collect();
+        Self { snapshot, names, keys, models }
     }
 
-    /// The model of one of [`Outcome::OF_PAIRINGS`], without the failures of the busiest account or address.
-    pub(crate) fn model(&self, outcome: Outcome) -> &Model {
-        self.models[outcome as usize].get_or_init(|| self.fit(outcome, self.busiest(outcome), true))
+    /// The models of the selected measures, without the failures of the busiest address.
+    pub(crate) fn models(&self, selects: impl Fn(&Measure) -> bool) -> impl Iterator<Item = &Model> {
+        let selected = self.models.iter().filter(move |(measure, _)| selects(measure));
+        selected.map(|(measure, model)| model.get_or_init(|| self.best_fit(measure)))
     }
 
-    pub(crate) fn busiest(&self, outcome: Outcome) -> Option<u32> {
-        let reasons = self.snapshot.finest_segments().iter().flat_map(|segment| outcome.reasons(segment));
-        to_set_aside(reasons.map(|reason| &reason.sources), self.links(), &self.snapshot.link_sources)
+    pub(crate) fn rows(&self, step: Step) -> impl Iterator<Item = (Group, &StepCount)> + Clone {
+        rows(&self.keys[0], &self.snapshot.groups, step)
+    }
+
+    /// The measure's losses among the users in `group`.
+    pub(crate) fn losses<'a>(&'a self, measure: &'a Measure, group: Group) -> impl Iterator<Item = &'a Loss> + Clone {
+        let counts = self.rows(measure.step).filter(move |(key, _)| group.contains(key));
+        counts.flat_map(|(_, count)| measure.list(count)).filter(|loss| measure.selects(loss))
+    }
+
+    pub(crate) fn weights<'a>(&self, losses: impl Iterator<Item = &'a Loss> + Clone) -> Weights {
+        Weights::new(losses, self.links(), &self.snapshot.link_sources)
+    }
+
+    pub(crate) fn weights_of(&self, measure: &Measure) -> Weights {
+        self.weights(self.rows(measure.step).flat_map(|(_, count)| measure.list(count)))
     }
 
     pub(crate) fn links(&self) -> u64 {
         sum(self.snapshot.finest_segments().iter().map(|segment| segment.linked))
     }
 
+    /// If only a sample of the users have details, that sample is used only where a detail explains a fault.
+    fn best_fit(&self, measure: &Measure) -> Model {
+        let weights = self.weights_of(measure);
+        let rows = self.rows(measure.step);
+        let detailed = rows.clone().filter(|(key, _)| key.has_details());
+        if detailed.clone().next().is_some() {
+            let model = self.fit(measure, Sample::new(detailed.clone(), measure, &weights), true);
+            let is_cause =
+                |group: Group| group.has_details() && model.regression.gain(&group) >= crate::anomalies::GAIN_MIN;
+            if rows.clone().all(|(key, _)| key.has_details()) || model.regression.faults().any(|it| is_cause(it.group))
+            {
+                let attempts = |(_, count): (Group, &StepCount)| count.attempts();
+                let scale = sum(rows.map(attempts)) as f64 / sum(detailed.map(attempts)).max(1) as f64;
+                // After a restart, the users without details are those from before it, and may have had no fault.
+                let losses = |is_sampled: bool| {
+                    let counts = self.rows(measure.step).filter(|(key, _)| key.has_details() || !is_sampled);
+                    sum(counts.map(|(_, count)| count.lost())).max(1) as f64
+                };
+                return Model { scale: scale.min(losses(false) / losses(true)).max(1.0), ..model };
+            }
+        }
+        self.fit(measure, Sample::new(rows.map(|(key, count)| (key.without_details(), count)), measure, &weights), true)
+    }
+
     /// Without `has_groups`, only the whole service can have a fault.
-    pub(crate) fn fit(&self, outcome: Outcome, set_aside: Option<u32>, has_groups: bool) -> Model {
-        let snapshot = &self.snapshot;
-        let names = &self.names;
-        let mut sample = Sample::new(names, snapshot.finest_segments(), outcome, set_aside);
-        let past_segments = if sample.cells.is_empty() { &[] } else { snapshot.baseline.segments.as_slice() };
-        let past = Sample::new(names, past_segments, outcome, None);
-        let before = past.tally(|_| true);
-        let knows_usual = snapshot.baseline.is_established() && before.attempts >= PAST_ATTEMPTS_MIN;
+    pub(crate) fn fit(&self, measure: &Measure, mut sample: Sample, has_groups: bool) -> Model {
+        let baseline = &self.snapshot.baseline;
+        let past = |keys, groups| Sample::new(rows(keys, groups, measure.step), measure, &Weights::default());
+        let usual = past(&self.keys[1], &baseline.groups);
+        let before = usual.tally(|_| true);
+        let knows_usual = baseline.is_established() && before.attempts >= PAST_ATTEMPTS_MIN;
         let drift = DRIFT + DRIFT_SHARE * before.rate();
+        let reasons = sample.reasons(|_| true).map(|(reason, _)| measure.normal_rate_max(reason));
+        let normal_rate_max = reasons.reduce(f64::max).unwrap_or_else(|| measure.normal_rate_max(""));
         let normal = if knows_usual {
-            sample.learn(&past);
+            sample.learn(&usual, &past(&self.keys[2], &baseline.label_totals));
             drift
         } else if before.attempts >= PAST_ATTEMPTS_MIN {
             let highest = (before.failures + 2.0 * before.failures.sqrt() + 3.0) / before.attempts;
-            outcome.normal_rate_max().min(highest + drift)
+            normal_rate_max.min(highest + drift)
         } else {
-            outcome.normal_rate_max()
+            normal_rate_max
         };
-        let mut suspects = if has_groups { sample.suspects() } else { Vec::new() };
-        let leaderless: Vec<_> = snapshot.unavailable_regions.iter().map(|name| Some(names.number(name))).collect();
+        let regression = Regression::new(&sample, if has_groups { self.suspects(&sample) } else { Vec::new() }, normal);
+        Model { measure: measure.clone(), normal_rate_max, scale: 1.0, regression, sample, knows_usual }
+    }
+
+    fn suspects(&self, sample: &Sample) -> Vec<Suspect> {
+        let policies = sample.cells.iter().filter_map(|cell| cell.key.get(POLICY));
+        let mut suspects = sample.suspects(policies.min_by_key(|name| self.names.text(*name).parse::<u64>().ok()));
+        let is_by_gateway = GatewayRefusal::from_name(sample.top_reason(|_| true)).is_some();
         for suspect in suspects.iter_mut().filter(|suspect| suspect.group.rank() == 1) {
-            if [Dimension::Region, Dimension::HomeRegion].iter().any(|it| leaderless.contains(&suspect.group.get(*it)))
-            {
-                suspect.penalty -= LEADERLESS_BONUS;
+            let (dimension, value) = self.names.label(&suspect.group);
+            let is_region = matches!(suspect.group.dimension(), Some(REGION | HOME_REGION));
+            let is_leaderless = is_region && self.snapshot.unavailable_regions.iter().any(|region| region == value);
+            if is_leaderless || (is_by_gateway && dimension.ends_with(labels::GATEWAY)) {
+                suspect.penalty -= LIKELY_BONUS;
             }
         }
-        Model { outcome, regression: Regression::new(&sample, suspects, normal), sample, knows_usual }
+        suspects
     }
 
     /// Whether any of the `shorter` windows shows that the fault in `group` of this one's `model` has ended.
     pub(crate) fn has_ended(&self, model: &Model, group: &Group, shorter: &[&Self]) -> bool {
+        let measure = &model.measure;
         let all = model.sample.tally(|_| true);
         let inside = model.sample.tally(|key| group.contains(key));
         let usual = model.excess(group, |_| true).expected * inside.attempts;
         shorter.iter().any(|recent| {
-            let same = Group::new(|it| Some(recent.names.number(self.names.text(group.get(it)?))));
-            let sample = &recent.model(model.outcome).sample;
+            let same = recent.names.key(&self.names.labels(group));
+            let sample = Sample::new(recent.rows(measure.step), measure, &recent.weights_of(measure));
             let now = sample.tally(|key| same.contains(key));
             let mut scale = now.attempts / inside.attempts.max(1.0);
             // A policy that was rolled back has no attempts, and neither has a release that was replaced. Other groups
             // may only have been quiet for a moment. A stall counts once, but its user stays stuck.
-            let is_long = recent.snapshot.window_seconds >= 300 && model.outcome != Outcome::HandoffStalled;
-            if group.get(Dimension::Policy).is_some() || is_long {
+            let is_long = recent.snapshot.window_seconds >= 300 && measure.step != Step::History;
+            if group.get(POLICY).is_some() || is_long {
                 scale = scale.max(sample.tally(|_| true).attempts / all.attempts.max(1.0));
             }
-            has_subsided(now.failures, scale * inside.failures, scale * usual)
+            has_subsided(now.failures + now.set_aside, scale * inside.failures, scale * usual)
         })
     }
+}
+
+fn rows<'a>(
+    keys: &'a [Group],
+    groups: &'a [UserGroup],
+    step: Step,
+) -> impl Iterator<Item = (Group, &'a StepCount)> + Clone {
+    keys.iter().zip(groups).filter_map(move |(key, group)| Some((*key, group.step(step)?)))
 }
 
 /// Whether `count` is far below what a fault `would_cause`, and near the `usual`.

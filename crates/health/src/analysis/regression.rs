@@ -154,7 +154,9 @@ impl Regression {
     /// The best replacement for the fault in `group` that has another cause, and how much lower it scores.
     pub fn rival(&self, group: &Group) -> Option<(Group, f64)> {
         let smaller = self.without(|fault| self.suspects[fault].group == *group);
-        let fit = self.extend(&smaller, |other| other.cause() != group.cause() && !other.is_placeholder())?;
+        let fit = self.extend(&smaller, |other| {
+            other.cause() != group.cause() && !other.is_placeholder() && !other.has_details()
+        })?;
         let is_replacement = *group != Group::default() || 1.0 - fit.survival[0] <= self.normal + 1e-3;
         let rival = self.suspects[*fit.faults.last()?].group;
         is_replacement.then_some((rival, self.best.score - fit.score))

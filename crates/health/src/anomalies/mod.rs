@@ -1,167 +1,158 @@
-//! Finds the outcomes that are unusually frequent now, compared with sibling groups and with the recent past.
+//! Finds what is unusual now, compared with sibling groups and with the recent past.
 //!
-//! docs/design/overload-and-rollouts.md explains the method.
+//! docs/design/health.md explains the method.
 
-pub(crate) mod sessions;
+mod rates;
+pub(crate) mod sign_outs;
+mod traffic;
+mod wording;
 
-use std::fmt;
-
-use crate::analysis::group::{Dimension, Group};
-use crate::analysis::regression::SERVICE_PENALTY;
-use crate::analysis::{Analysis, Model};
-use crate::limits::{SHORT_INTERVAL_SECONDS, WINDOW_SECONDS_DEFAULT};
-use crate::outcome::Outcome;
+use crate::analysis::{ALL, Analysis};
+use crate::faults::{Difference, Severity};
+use crate::limits::SHORT_INTERVAL_SECONDS;
 use crate::snapshot::Anomaly;
+use crate::steps::labels::{self, APPROVER_PREFIX};
+use crate::steps::{Labels, Loss, Step};
 
 /// The log-likelihood that a group's fault must add. Hundreds of groups are tested every minute.
 pub(crate) const GAIN_MIN: f64 = 14.0;
-/// The same for the whole service, which is one hypothesis.
-const SERVICE_GAIN_MIN: f64 = 7.0;
-const COUNT_MIN: f64 = 8.0;
-/// The least excess over a known usual rate: this, plus [`EXCESS_SHARE`] of that rate.
-const EXCESS_MIN: f64 = 0.02;
-const EXCESS_SHARE: f64 = 0.15;
-/// The least excess without a usual rate. A smaller one may be how the group always behaves.
-const UNFAMILIAR_EXCESS_MIN: f64 = 0.15;
-/// The reasons with which a policy refuses on purpose.
-const POLICY_REFUSALS: [&str; 2] = ["CLIENT_OUTDATED", "CALLER_NOT_ALLOWED"];
+const GATEWAY_MISSING: &str = "GATEWAY_MISSING";
+
+/// An anomaly, with what the record of its fault needs.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Finding {
+    pub anomaly: Anomaly,
+    /// The sum of its losses. `first_ms` is the estimated start of the fault.
+    pub(crate) losses: Loss,
+    pub(crate) differences: Vec<Difference>,
+    /// The shortest window that shows it.
+    pub(crate) window_seconds: u32,
+}
+
+impl Finding {
+    /// A gateway has stopped reporting without a clean stop.
+    pub fn missing_gateway(name: &str) -> Self {
+        Anomaly::new(Step::Unknown, GATEWAY_MISSING, Labels::from_iter([(labels::GATEWAY, name)])).into()
+    }
+}
+
+impl From<Anomaly> for Finding {
+    fn from(anomaly: Anomaly) -> Self {
+        Self { anomaly, ..Self::default() }
+    }
+}
+
+/// The anomalies of [`find`].
+pub fn detect(windows: &[&Analysis]) -> Vec<Anomaly> {
+    find(windows).into_iter().map(|finding| finding.anomaly).collect()
+}
 
 /// Finds the anomalies of the present from `windows`, shortest first. A long window shows a small fault, and a shorter
 /// one shows that a fault has begun or ended.
-pub fn detect(windows: &[&Analysis]) -> Vec<Anomaly> {
-    let mut found = Vec::<Anomaly>::new();
-    for (index, window) in windows.iter().enumerate().rev() {
-        if window.snapshot.window_seconds <= SHORT_INTERVAL_SECONDS && windows.len() > 1 {
+pub fn find(windows: &[&Analysis]) -> Vec<Finding> {
+    let mut found = Vec::<Finding>::new();
+    for (index, window) in windows.iter().enumerate() {
+        let window_seconds = window.snapshot.window_seconds;
+        if window_seconds <= SHORT_INTERVAL_SECONDS && windows.len() > 1 {
             continue;
         }
         let shorter = &windows[..index];
-        let of_pairings = Outcome::OF_PAIRINGS.into_iter().flat_map(|outcome| of_outcome(window, outcome, shorter));
-        for anomaly in of_pairings.chain(sessions::detect(window, shorter)) {
-            let now_ms = window.snapshot.taken_at_ms;
-            let is_named = |other: &Anomaly| other.outcome == anomaly.outcome && anomaly.dimension == "all";
-            if !found.iter().any(|known| known.is_same(&anomaly) || is_named(known)) {
-                found.push(Anomaly { first_seen_ms: now_ms, last_seen_ms: now_ms, ..anomaly });
-            }
+        let mut findings = rates::find(window, shorter);
+        findings.extend(sign_outs::find(window, shorter));
+        findings.extend(traffic::stopped_renewals(&window.snapshot));
+        // Users who are refused a code or a scan are missing for a known reason.
+        if !found.iter().chain(&findings).any(|it| matches!(it.anomaly.step, Step::SignIn | Step::Open | Step::Scan)) {
+            findings.extend(windows.get(index + 1).and_then(|longer| traffic::missing_scans(window, longer)));
+        }
+        for mut finding in findings {
+            finding.window_seconds = window_seconds;
+            finding.anomaly.window_seconds = window_seconds;
+            finding.anomaly.first_seen_ms = window.snapshot.taken_at_ms;
+            finding.anomaly.last_seen_ms = window.snapshot.taken_at_ms;
+            add(&mut found, finding);
         }
     }
-    found.sort_by_key(|anomaly| (anomaly.outcome, std::cmp::Reverse(anomaly.count)));
+    found.sort_by_key(|finding| (finding.anomaly.outcome, std::cmp::Reverse(finding.anomaly.count)));
     found
 }
 
-fn of_outcome(window: &Analysis, outcome: Outcome, shorter: &[&Analysis]) -> Vec<Anomaly> {
-    let model = window.model(outcome);
-    let all = Group::default();
-    let current = |model: &Model| {
-        let groups = model.regression.faults().map(|fault| fault.group).chain([all]);
-        let anomalies = groups.filter_map(|group| Some((group, judge(window, model, &group)?)));
-        anomalies.filter(|(group, _)| !window.has_ended(model, group, shorter)).map(|(_, it)| it).collect::<Vec<_>>()
+/// Windows are added shortest first, and the measures of each with the most specific first.
+fn add(found: &mut Vec<Finding>, new: Finding) {
+    let is_same = |known: &&mut Finding| {
+        let is_longer = new.window_seconds > known.anomaly.window_seconds;
+        let has_same_users = known.anomaly.step == new.anomaly.step
+            && new.losses.user_hashes.is_mostly_within(&known.losses.user_hashes);
+        known.anomaly.is_same(&new.anomaly)
+            || known.anomaly.names(&new.anomaly)
+            || new.anomaly.names(&known.anomaly)
+            || (has_same_users && (is_longer || known.anomaly.reason == new.anomaly.reason))
     };
-    let mut found = current(model);
-    // A fault that is too weak to be named still counts for the whole service.
-    if found.is_empty() && model.regression.faults().any(|fault| !window.has_ended(model, &fault.group, shorter)) {
-        found = current(&window.fit(outcome, window.busiest(outcome), false));
+    let Some(known) = found.iter_mut().find(is_same) else { return found.push(new) };
+    // A longer window is better only if it has more of the fault. Otherwise it adds just the healthy time before it.
+    let excess = |it: &Finding| it.anomaly.count.saturating_sub(it.anomaly.expected) as f64;
+    let is_larger = excess(&new) > 1.25 * excess(known) && new.anomaly.is_named() >= known.anomaly.is_named();
+    if new.anomaly.names(&known.anomaly) || (is_larger && new.anomaly.directness() >= known.anomaly.directness()) {
+        let severity = known.anomaly.severity.max(new.anomaly.severity);
+        *known = Finding { window_seconds: known.window_seconds, anomaly: Anomaly { severity, ..new.anomaly }, ..new };
     }
-    if !found.is_empty() || !model.is_dominated() {
-        return found;
-    }
-    // One source is no evidence against a group, so none is named.
-    let (count, total) = model.sample.tally(|_| true).shown();
-    let dimension = "all".to_owned();
-    let value = String::new();
-    let platform = String::new();
-    let first = current(&window.fit(outcome, None, true)).into_iter().next();
-    let expected = |it: &Anomaly| (it.expected as f64 * total as f64 / it.total.max(1) as f64) as u64;
-    Vec::from_iter(first.map(|it| Anomaly { dimension, value, platform, count, total, expected: expected(&it), ..it }))
-}
-
-fn judge(window: &Analysis, model: &Model, group: &Group) -> Option<Anomaly> {
-    let is_service = *group == Group::default();
-    let window_seconds = window.snapshot.window_seconds;
-    let is_inside = |key: &Group| match is_service {
-        true => !model.regression.faults().any(|fault| fault.group.contains(key)),
-        false => group.contains(key),
-    };
-    let tally = model.sample.tally(is_inside);
-    let excess = model.excess(group, is_inside);
-    let excess_min = match (model.knows_usual, is_service) {
-        // The expected rate of the whole service already allows for drift.
-        (true, true) => EXCESS_MIN / 2.0,
-        (true, false) => EXCESS_MIN + EXCESS_SHARE * excess.expected,
-        (false, _) => UNFAMILIAR_EXCESS_MIN,
-    };
-    let gain_min = match is_service {
-        true if !model.knows_usual && window_seconds >= WINDOW_SECONDS_DEFAULT => SERVICE_PENALTY,
-        true => SERVICE_GAIN_MIN,
-        false => GAIN_MIN,
-    };
-    if tally.failures < COUNT_MIN || excess.rate < excess_min || model.regression.gain(group) < gain_min {
-        return None;
-    }
-    let (reason, _) = model.sample.reasons(is_inside).into_iter().max_by(|a, b| a.1.total_cmp(&b.1))?;
-    let reason = window.names.text(reason);
-    let (dimension, value) = window.names.label(group);
-    let keys = || model.sample.cells.iter().map(|cell| cell.key).filter(is_inside);
-    if POLICY_REFUSALS.contains(&reason) && keys().any(|key| key.get(Dimension::Candidate).is_none()) {
-        return None;
-    }
-    let only = |dimension| keys().next()?.get(dimension).filter(|it| keys().all(|key| key.get(dimension) == Some(*it)));
-    let platform = match group.dimension() {
-        Some(Dimension::Version) => only(Dimension::Platform),
-        Some(Dimension::ApproverVersion) => only(Dimension::ApproverPlatform),
-        Some(Dimension::Policy | Dimension::Region) => group.get(Dimension::Platform),
-        _ => None,
-    };
-    let (count, total) = tally.shown();
-    Some(Anomaly {
-        outcome: model.outcome,
-        dimension: dimension.to_owned(),
-        value: value.to_owned(),
-        platform: platform.map(|name| window.names.text(name).to_owned()).unwrap_or_default(),
-        reason: reason.to_owned(),
-        count,
-        total,
-        expected: libm::round(excess.expected * total as f64) as u64,
-        window_seconds,
-        ..Anomaly::default()
-    })
 }
 
 impl Anomaly {
-    /// Whether both are about one outcome in one group.
-    pub fn is_same(&self, other: &Self) -> bool {
-        (self.outcome, &self.dimension, &self.value) == (other.outcome, &other.dimension, &other.value)
-    }
-
-    /// The affected users, such as `approvers with ios 8.1.0`. It has text that clients chose.
-    pub fn group(&self) -> String {
-        let Self { value, platform, .. } = self;
-        let app = format!("{platform} {value}");
-        let on_platform = if platform.is_empty() { String::new() } else { format!(" on {platform}") };
-        let devices = if Outcome::OF_SESSIONS.contains(&self.outcome) { "devices" } else { "companions" };
-        match self.dimension.as_str() {
-            "region" => format!("tickets in {value}{on_platform}"),
-            "home_region" => format!("accounts in {value}"),
-            "platform" => format!("{devices} on {value}"),
-            "app_version" => format!("{devices} with {}", app.trim_start()),
-            "approver_platform" => format!("approvers on {value}"),
-            "approver_app_version" => format!("approvers with {}", app.trim_start()),
-            "policy_version" => format!("policy {value}{on_platform}"),
-            _ => "all users".to_owned(),
+    /// A notice without figures. The first label gives the group its cause.
+    pub(crate) fn new(step: Step, reason: &str, labels: Labels) -> Self {
+        let (dimension, value) = labels.iter().next().unwrap_or((ALL, ""));
+        Self {
+            outcome: step.outcome(reason),
+            dimension: dimension.to_owned(),
+            value: value.to_owned(),
+            reason: reason.to_owned(),
+            step,
+            severity: Severity::Notice,
+            labels,
+            ..Self::default()
         }
     }
 
-    /// The count beside the usual one, such as `25 of 25 in 5 min, usually 0`.
-    pub fn figures(&self) -> String {
-        let total = if self.total == 0 { String::new() } else { format!(" of {}", self.total) };
-        format!("{}{total} in {} min, usually {}", self.count, self.window_seconds.div_ceil(60), self.expected)
+    /// Whether both are about one outcome of one step in one group.
+    pub fn is_same(&self, other: &Self) -> bool {
+        (self.outcome, self.step, &self.dimension, &self.value)
+            == (other.outcome, other.step, &other.dimension, &other.value)
     }
-}
 
-/// One line for an operator.
-impl fmt::Display for Anomaly {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let preposition = if self.outcome == Outcome::SignedOut { "by" } else { "for" };
-        write!(f, "{} {preposition} {}: {}", self.outcome.title(), self.group(), self.figures())?;
-        if self.reason.is_empty() { Ok(()) } else { write!(f, " ({})", self.reason) }
+    pub(crate) fn is_named(&self) -> bool {
+        self.dimension != ALL
+    }
+
+    /// Whether it is about the number of scans.
+    pub(crate) fn is_of_scans(&self) -> bool {
+        [traffic::NOT_SCANNED, traffic::NO_TRAFFIC].contains(&self.reason.as_str())
+    }
+
+    /// Whether this one names the group of what `other` sees only in the whole service.
+    pub(crate) fn names(&self, other: &Self) -> bool {
+        self.is_named() && !other.is_named() && (self.step, &self.reason) == (other.step, &other.reason)
+    }
+
+    /// Whether both blame the same app, gateway or other party, in whichever role.
+    pub(crate) fn has_same_party(&self, other: &Self) -> bool {
+        fn party(it: &Anomaly) -> (&str, &str) {
+            let roles = [APPROVER_PREFIX, "signed_out_", "home_"];
+            (roles.iter().fold(it.dimension.as_str(), |name, role| name.trim_start_matches(role)), &it.value)
+        }
+        party(self) == party(other)
+            && (self.platform == other.platform || self.platform.is_empty() || other.platform.is_empty())
+    }
+
+    /// How much the anomaly says about its cause. A refusal says more than a silence, and that more than a complaint.
+    pub(crate) fn directness(&self) -> u8 {
+        use crate::analysis::measure::{REPORTED, SLOW};
+        match self.reason.as_str() {
+            REPORTED | traffic::NO_TRAFFIC | "" => 0,
+            SLOW => 1,
+            GATEWAY_MISSING | crate::steps::REPEATED_LINK => 4,
+            _ if matches!(self.step, Step::Answer | Step::HistoryStart | Step::History | Step::SignOut) => 2,
+            _ => 3,
+        }
     }
 }

@@ -1,11 +1,13 @@
 //! Picks the fault that affects one client, or finds that the client's groups are healthy.
 
-use super::{ATTEMPTS_MIN, Evidence, GROUP_ATTEMPTS_MIN, GROUP_FAILURES_MIN, Report, SAME_ERROR_SHARE_MIN};
-use crate::analysis::group::{Dimension, Group, Name, Names};
+use super::{ATTEMPTS_MIN, Cause, Evidence, GROUP_ATTEMPTS_MIN, GROUP_FAILURES_MIN, Report, SAME_ERROR_SHARE_MIN};
+use crate::analysis::group::{
+    APPROVER_PLATFORM, APPROVER_VERSION, Group, HOME_REGION, Name, Names, PLATFORM, POLICY, REGION, VERSION, cause_of,
+};
 use crate::analysis::regression::Fault;
 use crate::analysis::{Analysis, Model};
-use crate::outcome::Outcome;
 use crate::snapshot::Stage;
+use crate::steps::Labels;
 
 /// The smallest effect that counts as a fault, however significant a smaller one is.
 const EFFECT_MIN: f64 = 0.015;
@@ -13,6 +15,8 @@ const EFFECT_MIN: f64 = 0.015;
 const SERVICE_EFFECT_MIN: f64 = 0.005;
 /// The smallest probability of being in a faulty group that is taken into account.
 const EXPOSURE_MIN: f64 = 0.02;
+/// Fewest users with which a cause is named.
+const FAULT_FAILURES_MIN: f64 = 5.5;
 /// Fewest failures that put a group's health in doubt.
 const SUSPICIOUS_FAILURES_MIN: f64 = 3.0;
 /// The log-likelihood of an excess that does so. It is far from proof, which is not needed to withhold a verdict.
@@ -26,7 +30,7 @@ const CONTESTED_FAILURES_MIN: f64 = 20.0;
 /// Added to each share of the client's error, because a client and the server may see one failure differently.
 const ERROR_SMOOTHING: f64 = 0.05;
 
-/// What one outcome's model says about one client.
+/// What one measure's model says about one client.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Finding {
     Fault {
@@ -40,7 +44,7 @@ pub(super) enum Finding {
     Inconclusive,
 }
 
-/// One client's view of one outcome in one window.
+/// One client's view of one measure in one window.
 #[derive(Clone, Copy)]
 pub(super) struct Attribution<'a> {
     pub analysis: &'a Analysis,
@@ -48,22 +52,20 @@ pub(super) struct Attribution<'a> {
     pub finding: Finding,
     report: &'a Report,
     client: Group,
-    error: Name,
+    labels: &'a Labels,
 }
 
 impl<'a> Attribution<'a> {
-    pub fn new(analysis: &'a Analysis, outcome: Outcome, report: &'a Report) -> Self {
-        let model = analysis.model(outcome);
-        let error = analysis.names.number(&report.error);
+    pub fn new(analysis: &'a Analysis, model: &'a Model, report: &'a Report, labels: &'a Labels) -> Self {
+        let stated = analysis.names.key(labels);
         let client = Group::new(|dimension| {
             let is_listed = |name: Name| model.sample.cells.iter().any(|cell| cell.key.get(dimension) == Some(name));
-            let stated = stated(report, dimension).filter(|text| !text.is_empty())?;
-            let name = analysis.names.number(&stated);
+            let name = stated.get(dimension)?;
             let is_counted = model.sample.cells.iter().any(|cell| cell.key.get(dimension).is_some());
-            let is_other = dimension != Dimension::Policy && !is_listed(name) && is_listed(Names::OTHER);
+            let is_other = dimension != POLICY && !is_listed(name) && is_listed(Names::OTHER);
             (is_counted || model.sample.cells.is_empty()).then_some(if is_other { Names::OTHER } else { name })
         });
-        let this = Self { analysis, model, finding: Finding::Inconclusive, report, client, error };
+        let this = Self { analysis, model, finding: Finding::Inconclusive, report, client, labels };
         Self { finding: this.find(), ..this }
     }
 
@@ -77,7 +79,10 @@ impl<'a> Attribution<'a> {
         let rival = regression.rival(&group).filter(|(_, margin)| *margin < RIVAL_MARGIN).map(|(rival, _)| rival);
         let is_contested = rival.is_some() && tally.failures < CONTESTED_FAILURES_MIN;
         let is_small = tally.attempts < GROUP_ATTEMPTS_MIN as f64 && tally.failures < GROUP_FAILURES_MIN as f64 - 0.5;
-        if group.is_placeholder() || is_small || is_contested {
+        // A few unlucky users can seem to have something in common, when there are so many dimensions.
+        let is_chance = tally.failures < FAULT_FAILURES_MIN
+            || (group.has_details() && regression.gain(&group) < crate::anomalies::GAIN_MIN);
+        if group.is_placeholder() || is_small || is_contested || is_chance {
             return Finding::Suspicious;
         }
         Finding::Fault { group, rival }
@@ -86,13 +91,8 @@ impl<'a> Attribution<'a> {
     /// Whether the whole service does far worse than any healthy one, whatever the cause.
     pub fn is_mostly_failing(&self) -> bool {
         let (failures, attempts) = self.model.sample.tally(|_| true).shown();
-        let rate_max = self.model.outcome.normal_rate_max() + FAILING_EXCESS;
+        let rate_max = self.model.normal_rate_max + FAILING_EXCESS;
         failures >= GROUP_FAILURES_MIN && failures as f64 >= rate_max * attempts as f64
-    }
-
-    /// Only the approver knows its own app.
-    pub fn is_asked_by_approver(&self) -> bool {
-        !self.report.approver_platform.is_empty()
     }
 
     fn faults(&self) -> impl Iterator<Item = Fault> + '_ {
@@ -105,7 +105,12 @@ impl<'a> Attribution<'a> {
 
     /// The share of the selected failures that have the client's error.
     pub fn same_error_share(&self, selects: impl Fn(&Group) -> bool) -> f64 {
-        self.model.sample.reasons(selects).get(&self.error).copied().unwrap_or_default()
+        let own = self
+            .model
+            .sample
+            .reasons(&selects)
+            .find(|(reason, _)| reason.eq_ignore_ascii_case(self.report.error.trim()));
+        own.map_or(0.0, |(_, count)| count / self.model.sample.tally(&selects).failures.max(1.0))
     }
 
     fn is_error_vague(&self) -> bool {
@@ -119,14 +124,15 @@ impl<'a> Attribution<'a> {
         if group.contains(&self.client) {
             return 1.0;
         }
-        let peers = self.model.sample.tally(|key| self.client.contains(key));
-        let exposed = self.model.sample.tally(|key| self.client.contains(key) && group.contains(key));
+        // Few users have all of the client's details.
+        let like = Group::new(|it| self.client.get(it).filter(|_| !it.is_detail() || group.get(it).is_some()));
+        let peers = self.model.sample.tally(|key| like.contains(key));
+        let exposed = self.model.sample.tally(|key| like.contains(key) && group.contains(key));
         exposed.attempts / peers.attempts.max(1.0)
     }
 
     /// The fault most likely to have given this client its error, by Bayes' rule.
     fn likeliest_fault(&self) -> Option<Group> {
-        use Dimension::{ApproverPlatform, ApproverVersion, HomeRegion, Policy};
         let regression = &self.model.regression;
         let background = self.same_error_share(|key| self.is_unaffected(key)) + ERROR_SMOOTHING;
         let usual = self.model.sample.tally(|key| self.is_unaffected(key)).rate();
@@ -139,10 +145,12 @@ impl<'a> Attribution<'a> {
             let fits = share >= SAME_ERROR_SHARE_MIN || self.is_error_vague();
             let is_possible = match group.dimension() {
                 // A companion cannot know these, and it is not told to look elsewhere for that reason.
-                Some(ApproverPlatform | ApproverVersion | HomeRegion) if fits && self.report.stage != Stage::Open => {
+                Some(APPROVER_PLATFORM | APPROVER_VERSION | HOME_REGION)
+                    if fits && self.report.stage != Stage::Open =>
+                {
                     exposure >= EXPOSURE_MIN
                 }
-                Some(Policy) => is_likely && fits,
+                Some(POLICY) => is_likely && fits,
                 _ => is_likely,
             };
             (exposure >= 1.0 || is_possible).then_some((group, weight))
@@ -154,10 +162,9 @@ impl<'a> Attribution<'a> {
 
     /// The client's group in each dimension that its report gives, and the whole service.
     fn client_groups(&self) -> Vec<Group> {
-        use Dimension::{ApproverPlatform, ApproverVersion, HomeRegion, Platform, Policy, Region, Version};
-        let has_policy = self.model.sample.cells.iter().any(|cell| cell.key.get(Policy) == self.client.get(Policy));
-        let dimensions = [Region, HomeRegion, Platform, Version, ApproverPlatform, ApproverVersion];
-        let groups = dimensions.into_iter().chain(has_policy.then_some(Policy)).map(|it| self.client.project(&[it]));
+        let has_policy = self.model.sample.cells.iter().any(|cell| cell.key.get(POLICY) == self.client.get(POLICY));
+        let dimensions = [REGION, HOME_REGION, PLATFORM, VERSION, APPROVER_PLATFORM, APPROVER_VERSION];
+        let groups = dimensions.into_iter().chain(has_policy.then_some(POLICY)).map(|it| self.client.project(&[it]));
         groups.filter(|group| group.rank() > 0).chain([Group::default()]).collect()
     }
 
@@ -205,9 +212,11 @@ impl<'a> Attribution<'a> {
         let (other_failures, other_attempts) = self.model.sample.tally(|key| !group.contains(key)).shown();
         let (dimension, value) = self.analysis.names.label(group);
         let unlisted = group.dimension().filter(|it| group.get(*it) == Some(Names::UNLISTED));
+        // The reply is public, so it names no server and none of the app's own labels.
+        let value = if cause_of(dimension).0 == Cause::Server { "" } else { value };
         Evidence {
             dimension: dimension.to_owned(),
-            value: unlisted.and_then(|it| stated(self.report, it)).unwrap_or_else(|| value.to_owned()),
+            value: unlisted.and_then(|_| self.labels.get(dimension)).unwrap_or(value).to_owned(),
             attempts,
             failures,
             other_attempts,
@@ -215,18 +224,4 @@ impl<'a> Attribution<'a> {
             score: libm::round(self.model.regression.gain(group) * 10.0) / 10.0,
         }
     }
-}
-
-fn stated(report: &Report, dimension: Dimension) -> Option<String> {
-    let text = match dimension {
-        Dimension::Policy => return report.policy_version.map(|version| version.to_string()),
-        Dimension::Candidate => return None,
-        Dimension::Version => &report.app_version,
-        Dimension::ApproverVersion => &report.approver_app_version,
-        Dimension::Region => &report.region,
-        Dimension::HomeRegion => &report.home_region,
-        Dimension::Platform => &report.platform,
-        Dimension::ApproverPlatform => &report.approver_platform,
-    };
-    Some(text.trim().to_owned())
 }

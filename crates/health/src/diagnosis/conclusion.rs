@@ -3,11 +3,14 @@
 use super::Advice::{KeepSession, Relink, Renew, SwitchNetwork, Update, Wait};
 use super::attribution::Attribution;
 use super::errors::ErrorKind;
-use super::{Advice, Cause};
-use crate::analysis::group::{Dimension, Group};
+use super::{Advice, Cause, Report, SafeStep};
+use crate::analysis::group::{Group, cause_of};
+use crate::analysis::measure::SLOW;
 use crate::analysis::{APPROVER, COMPANION};
 use crate::outcome::Outcome;
 use crate::snapshot::{Anomaly, Stage};
+use crate::steps::labels::{self, APP_LABEL_PREFIX, APPROVER_PREFIX};
+use crate::steps::{GatewayRefusal, Labels, Step, TOO_SLOW};
 
 const KEEP: &str = " Do not sign out of any device.";
 
@@ -18,12 +21,19 @@ pub(super) struct Conclusion {
     pub device: &'static str,
     pub advice: Vec<Advice>,
     pub message: String,
+    is_of_browser: bool,
 }
 
 impl Conclusion {
     fn new(cause: Cause, advice: &[Advice], message: &str) -> Self {
-        let mut this =
-            Self { cause, subject: String::new(), device: "", advice: advice.to_vec(), message: message.to_owned() };
+        let mut this = Self {
+            cause,
+            subject: String::new(),
+            device: "",
+            advice: advice.to_vec(),
+            message: message.to_owned(),
+            is_of_browser: false,
+        };
         if !advice.contains(&Relink) {
             this.advice.insert(0, KeepSession);
             this.message.push_str(KEEP);
@@ -101,53 +111,79 @@ impl Conclusion {
         Self::new(Cause::Account, advice, message)
     }
 
-    pub fn fault(attribution: &Attribution<'_>, group: &Group, rival: Option<Group>, kind: ErrorKind) -> Self {
-        let (cause, device) = group.cause();
+    pub fn fault(attribution: &Attribution<'_>, group: &Group, rival: Option<Group>, report: &Report) -> Self {
+        let names = &attribution.analysis.names;
+        let sample = &attribution.model.sample;
+        let (count, total) = sample.tally(|key| group.contains(key)).shown();
+        let reason = sample.top_reason(|key| group.contains(key));
+        let anomaly =
+            Anomaly { count, total, ..Anomaly::new(attribution.model.measure.step, reason, names.labels(group)) };
+        let rival = rival.map(|rival| place(names.label(&rival).0, report.is_by_approver()));
+        Self::of_anomaly(
+            &anomaly,
+            report,
+            &rival.map(|it| format!(" The figures also fit a problem {it}.")).unwrap_or_default(),
+        )
+    }
+
+    /// A symptom of a fault that has a record.
+    pub fn known(symptom: &Anomaly, report: &Report) -> Self {
+        Self::of_anomaly(symptom, report, "")
+    }
+
+    fn of_anomaly(anomaly: &Anomaly, report: &Report, doubt: &str) -> Self {
+        let Anomaly { count, total, reason, .. } = anomaly;
+        // Only browsers have an origin, but it is not their fault that it is refused.
+        let dimension = if reason == GatewayRefusal::Origin.name() { labels::GATEWAY } else { &anomaly.dimension };
+        let (cause, device) = cause_of(dimension);
+        let is_of_browser = anomaly.labels.iter().any(|(it, _)| it.starts_with("browser")) && cause != Cause::Server;
+        let is_outdated = ErrorKind::of(&report.error, &report.scope) == ErrorKind::Outdated;
         let (advice, next_step): (&[Advice], _) = match cause {
             Cause::AppVersion if device == APPROVER => (&[Update], "Update the app on the phone."),
-            Cause::AppVersion if attribution.is_asked_by_approver() => {
+            Cause::AppVersion if report.is_by_approver() => {
                 (&[Update], "Update the app on the device that is being linked.")
             }
             Cause::AppVersion => (&[Update], "Update the app."),
-            Cause::Rollout if kind == ErrorKind::Outdated => (&[Update, Wait], "Update the app, or try again later."),
+            Cause::Rollout if is_outdated => (&[Update, Wait], "Update the app, or try again later."),
+            _ if is_of_browser => (&[Wait], "Use another browser, or try again later."),
             _ => (&[Wait], "Try again later."),
         };
-        let (activity, counted) = match attribution.model.outcome {
-            Outcome::LinkFailed => ("Linking is failing", "attempts failed"),
-            Outcome::ScanUnfinished => ("Scanned codes are not completing", "scans were never approved"),
-            Outcome::Denied => ("Unusually many requests are denied", "scans were denied"),
-            Outcome::HandoffSkipped => ("Loading history is being skipped", "transfers were skipped"),
-            Outcome::HandoffNotBegun => ("Loading history does not begin", "links got none"),
-            Outcome::HandoffStalled => ("Loading history is stalling", "transfers stalled"),
-            _ => ("Loading history is failing", "transfers failed"),
+        let (activity, counted) = match (anomaly.outcome, anomaly.step) {
+            (_, Step::History) if reason == SLOW || reason == TOO_SLOW => {
+                ("Loading history is slow", "transfers were slow")
+            }
+            _ if reason == SLOW => ("The service is slow", "attempts were slow"),
+            (_, Step::SignIn) => ("Signing in is failing", "attempts failed"),
+            (_, Step::Connect) => ("Connecting is failing", "attempts failed"),
+            (_, Step::StayLinked) => ("Devices do not stay linked", "links were repeats"),
+            (Outcome::ScanUnfinished, _) => ("Scanned codes are not completing", "scans were never approved"),
+            (Outcome::Denied, _) => ("Unusually many requests are denied", "scans were denied"),
+            (Outcome::HandoffSkipped, _) => ("Loading history is being skipped", "transfers were skipped"),
+            (Outcome::HandoffNotBegun, _) => ("Loading history does not begin", "links got none"),
+            (Outcome::HandoffStalled, _) => ("Loading history is stalling", "transfers stalled"),
+            (Outcome::HandoffFailed, _) => ("Loading history is failing", "transfers failed"),
+            _ => ("Linking is failing", "attempts failed"),
         };
-        let (failures, attempts) = attribution.model.sample.tally(|key| group.contains(key)).shown();
-        let place = |group: &Group| match group.dimension() {
-            Some(Dimension::Version) if attribution.is_asked_by_approver() => "with the other device's app version",
-            Some(Dimension::Platform) if attribution.is_asked_by_approver() => "on the other device's platform",
-            dimension => place(dimension),
-        };
-        let doubt = rival.map(|rival| format!(" The figures also fit a problem {}.", place(&rival)));
-        let place = place(group);
-        let doubt = doubt.unwrap_or_default();
-        let message = format!("{activity} {place}: {failures} of {attempts} recent {counted}.{doubt} {next_step}");
-        Self::new(cause, advice, &message).about(attribution.analysis.names.label(group).1, device)
+        let place = place(dimension, report.is_by_approver());
+        let message = format!("{activity} {place}: {count} of {total} recent {counted}.{doubt} {next_step}");
+        let subject = if cause == Cause::Server { "" } else { &anomaly.value };
+        Self { is_of_browser, ..Self::new(cause, advice, &message).about(subject, device) }
     }
 
-    /// The client's session was signed out, or refused a token, together with many others.
+    /// The client's session was signed out together with many others.
     pub fn wave(wave: &Anomaly) -> Self {
-        let is_sign_out = wave.outcome == Outcome::SignedOut;
-        let is_by_other = is_sign_out && wave.reason != "SELF_LOGOUT";
-        let (cause, advice, next_step): (_, &[Advice], _) = match wave.dimension.as_str() {
-            "app_version" if is_by_other => {
+        let is_by_other = wave.reason != "SELF_LOGOUT" && !wave.dimension.starts_with("signed_out_");
+        let (cause, advice, next_step): (_, &[Advice], _) = match cause_of(&wave.dimension).0 {
+            Cause::AppVersion if is_by_other => {
                 (Cause::AppVersion, &[Update, Wait], "One version of the phone app is doing it. Update that app first.")
             }
-            "app_version" => (Cause::AppVersion, &[Update, Wait], "One app version is affected. Update the app."),
-            "platform" if wave.value != crate::recorder::OPERATOR => (Cause::Platform, &[Wait], "Try again later."),
+            Cause::AppVersion => (Cause::AppVersion, &[Update, Wait], "One app version is affected. Update the app."),
+            Cause::Platform if wave.value != crate::recorder::OPERATOR => {
+                (Cause::Platform, &[Wait], "Try again later.")
+            }
             _ => (Cause::Server, &[Wait], "Try again later."),
         };
-        let what = if is_sign_out { "are being signed out" } else { "cannot renew their sessions" };
-        let this = Self::new(cause, advice, &format!("Unusually many devices {what}. {next_step}"));
+        let this = Self::new(cause, advice, &format!("Unusually many devices are being signed out. {next_step}"));
         if cause == Cause::Server {
             this
         } else {
@@ -157,9 +193,26 @@ impl Conclusion {
 
     /// A failure that the cluster itself reports, in `region` or, if that is empty, everywhere.
     pub fn outage(region: &str, what: &str) -> Self {
-        let (cause, dimension) =
-            if region.is_empty() { (Cause::Server, None) } else { (Cause::Region, Some(Dimension::Region)) };
-        Self::new(cause, &[Wait], &format!("{what} {}. Try again later.", place(dimension))).about(region, "")
+        let (cause, dimension) = if region.is_empty() { (Cause::Server, "") } else { (Cause::Region, labels::REGION) };
+        Self::new(cause, &[Wait], &format!("{what} {}. Try again later.", place(dimension, false))).about(region, "")
+    }
+
+    /// The steps that may help a client with these `labels`, least effort first.
+    pub fn safe_steps(&self, report: &Report, labels: &Labels) -> Vec<SafeStep> {
+        use SafeStep::{CheckClock, OtherBrowser, OtherNetwork, PrivateWindow, Refresh};
+        let steps: &[SafeStep] = match (self.cause, ErrorKind::of(&report.error, &report.scope)) {
+            (_, ErrorKind::SignedOut | ErrorKind::Duplicate | ErrorKind::DeviceLimit | ErrorKind::Server) => &[],
+            (Cause::LocalClock, _) => &[CheckClock],
+            (Cause::LocalNetwork, ErrorKind::AddressLimit) => &[OtherNetwork],
+            (Cause::LocalNetwork | Cause::LocalState | Cause::Unknown, _) => {
+                &[Refresh, OtherBrowser, PrivateWindow, CheckClock, OtherNetwork]
+            }
+            _ if self.is_of_browser => &[OtherBrowser],
+            _ => &[],
+        };
+        let is_browser = !report.is_by_approver()
+            && (labels.get("browser").is_some() || report.platform.eq_ignore_ascii_case("web"));
+        steps.iter().copied().filter(|step| is_browser || ![OtherBrowser, PrivateWindow].contains(step)).collect()
     }
 
     pub fn clock(offset_ms: i64, stage: Stage) -> Self {
@@ -175,9 +228,13 @@ impl Conclusion {
     }
 
     /// The conclusion when similar clients succeed.
-    pub fn local(kind: ErrorKind, stage: Stage) -> Self {
+    pub fn local(kind: ErrorKind, report: &Report) -> Self {
+        let stage = report.stage;
+        // These steps wait for another device, and their losses are counted late. That similar clients have succeeded
+        // is then no evidence against this one's network.
+        let is_waiting = matches!(stage, Stage::Scan | Stage::Approve | Stage::History);
         let (cause, advice, message): (_, &[Advice], _) = match kind {
-            ErrorKind::Network => (
+            ErrorKind::Network if !is_waiting => (
                 Cause::LocalNetwork,
                 &[SwitchNetwork],
                 "The service works for similar devices, but this one cannot reach it. Try another network.",
@@ -198,18 +255,12 @@ impl Conclusion {
     }
 
     /// `is_suspicious` means that similar devices do worse, for no established cause.
-    pub fn inconclusive(kind: ErrorKind, is_suspicious: bool) -> Self {
-        let (advice, next_step): (&[Advice], _) = match kind {
-            ErrorKind::Network if !is_suspicious => {
-                (&[Wait, SwitchNetwork], "Try again later, or use another network.")
-            }
-            _ => (&[Wait], "Try again later."),
-        };
+    pub fn inconclusive(is_suspicious: bool) -> Self {
         let finding = match is_suspicious {
             true => "Other devices may have the same problem, but its cause is not clear yet.",
             false => "Too few similar devices have tried recently to tell what the cause is.",
         };
-        Self::new(Cause::Unknown, advice, &format!("{finding} {next_step}"))
+        Self::new(Cause::Unknown, &[Wait], &format!("{finding} Try again later."))
     }
 }
 
@@ -217,15 +268,23 @@ fn renewal(stage: Stage) -> &'static [Advice] {
     if stage == Stage::Session { &[Renew] } else { &[] }
 }
 
-fn place(dimension: Option<Dimension>) -> &'static str {
+fn place(dimension: &str, is_asked_by_approver: bool) -> &'static str {
     match dimension {
-        Some(Dimension::Version) => "with this app version",
-        Some(Dimension::ApproverVersion) => "with one version of the phone app",
-        Some(Dimension::Platform) => "on this platform",
-        Some(Dimension::ApproverPlatform) => "with one kind of phone",
-        Some(Dimension::Region) => "in this region",
-        Some(Dimension::HomeRegion) => "for the accounts of one region",
-        Some(Dimension::Policy | Dimension::Candidate) => "under a new linking policy",
-        None => "across the service",
+        labels::APP_VERSION if is_asked_by_approver => "with the other device's app version",
+        labels::APP_VERSION => "with this app version",
+        labels::APPROVER_APP_VERSION => "with one version of the phone app",
+        labels::PLATFORM if is_asked_by_approver => "on the other device's platform",
+        labels::PLATFORM => "on this platform",
+        "os" | "os_version" => "on one operating system",
+        "browser" | "browser_version" => "in one browser",
+        labels::REGION => "in this region",
+        labels::HOME_REGION => "for the accounts of one region",
+        labels::POLICY_VERSION | labels::COHORT => "under a new linking policy",
+        "" | crate::analysis::ALL => "across the service",
+        _ if dimension.contains(APP_LABEL_PREFIX) => "for one group of users",
+        _ if dimension.starts_with(APPROVER_PREFIX) && cause_of(dimension).0 == Cause::Platform => {
+            "with one kind of phone"
+        }
+        _ => "on some of the service's servers",
     }
 }

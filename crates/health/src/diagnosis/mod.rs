@@ -1,24 +1,29 @@
 //! Finds the most likely cause of a client's failure, as a pure function of snapshots and the client's report.
 //!
-//! docs/design/overload-and-rollouts.md explains the method.
+//! docs/design/health.md explains the method.
 
 mod attribution;
 mod conclusion;
 mod errors;
 mod model;
+mod reports;
 #[cfg(test)]
 mod tests;
 
 use attribution::{Attribution, Finding};
 use conclusion::Conclusion;
 use errors::ErrorKind;
-pub use model::{Advice, Cause, Diagnosis, Evidence, Report};
+pub use model::{Advice, Cause, Diagnosis, Evidence, Report, SafeStep};
 
+use crate::analysis::measure::{Kind, Measure};
 use crate::analysis::{Analysis, COMPANION};
 pub use crate::analysis::{CELLS_MAX, FAULTS_MAX};
-use crate::anomalies::sessions;
-use crate::outcome::{DENIED, Outcome};
+use crate::anomalies::sign_outs;
+use crate::faults::{Fault, FaultState, Severity, open_worst_first};
+use crate::outcome::DENIED;
 use crate::snapshot::{Anomaly, IncidentNotice, Snapshot, Stage};
+use crate::steps::labels::APPROVER_PREFIX;
+use crate::steps::{Labels, Step};
 
 /// Fewest attempts in a snapshot from which anything is inferred.
 pub const ATTEMPTS_MIN: u64 = 30;
@@ -40,81 +45,112 @@ pub fn diagnose(snapshot: &Snapshot, report: &Report) -> Diagnosis {
 /// Like [`diagnose`], from windows that all end now, shortest first. A fresh fault is then not diluted by earlier
 /// successes, a small one gets a large sample, and a past one is forgotten as soon as there is newer evidence.
 pub fn diagnose_recent(windows: &[&Analysis], report: &Report) -> Diagnosis {
+    diagnose_client(windows, windows.first().map_or(&[], |it| &it.snapshot.faults), report, &Labels::default())
+}
+
+/// Like [`diagnose_recent`], with the records of `faults`, for a client that also has the labels in `details`.
+pub fn diagnose_client(windows: &[&Analysis], faults: &[Fault], report: &Report, details: &Labels) -> Diagnosis {
     let empty = Analysis::default();
-    let latest = windows.first().copied().unwrap_or(&empty);
+    let snapshot = &windows.first().copied().unwrap_or(&empty).snapshot;
     let kind = ErrorKind::of(&report.error, &report.scope);
-    let (own, related) = outcomes(report, kind);
-    let mut best = attribute(latest, windows, own, report);
-    for outcome in related {
-        // A fault that stops links also leaves few handoffs to judge by.
-        let is_fallback = report.stage == Stage::History && *outcome == Outcome::LinkFailed;
-        if !is_fallback || matches!(best.finding, Finding::Inconclusive) {
-            let other = attribute(latest, windows, *outcome, report);
-            best = if weight(&other) > weight(&best) { other } else { best };
-        }
-    }
-    let snapshot = &latest.snapshot;
+    let labels: Labels = report.labels().iter().chain(details.iter()).collect();
+    let steps = steps(report, kind);
+    let best = attribute(windows, steps, report, &labels);
     let applies = |incident: &&IncidentNotice| incident.region.is_empty() || is_clients(&incident.region, report);
     let incidents: Vec<_> = snapshot.incidents.iter().filter(applies).cloned().collect();
-    let fault = match best.finding {
-        Finding::Fault { group, rival } => Some(Conclusion::fault(&best, &group, rival, kind)),
+    let fault = best.and_then(|best| match best.finding {
+        Finding::Fault { group, rival } => Some(Conclusion::fault(&best, &group, rival, report)),
         _ => None,
-    };
-    let trouble = Trouble { fault, wave: wave(windows, report, kind), snapshot, incidents: &incidents };
-    let Conclusion { cause, subject, device, advice, message } = conclude(report, kind, &best, trouble);
-    let evidence = best.evidence();
+    });
+    let known = || known_fault(faults, steps, report, &labels).map(|symptom| Conclusion::known(symptom, report));
+    let wave = (0..windows.len())
+        .filter(|_| kind == ErrorKind::SignedOut)
+        .find_map(|index| sign_outs::find(windows[index], &windows[..index]).pop().map(|finding| finding.anomaly));
+    let is_shared = windows.iter().any(|window| reports::is_shared(window, report));
+    let trouble = Trouble { fault: fault.or_else(known), wave, is_shared, snapshot, incidents: &incidents };
+    let conclusion = conclude(report, kind, best.as_ref(), trouble);
+    let steps = conclusion.safe_steps(report, &labels);
+    let Conclusion { cause, subject, device, advice, message, .. } = conclusion;
+    let evidence = best.map(|best| best.evidence()).unwrap_or_default();
     let is_partial = !snapshot.nodes_missing.is_empty();
-    Diagnosis { cause, subject, advice, message, evidence, incidents, is_partial, device: device.to_owned() }
+    Diagnosis { cause, subject, advice, message, evidence, incidents, is_partial, device: device.to_owned(), steps }
 }
 
 pub(crate) fn is_server_error(reason: &str) -> bool {
     ErrorKind::of(reason, "") == ErrorKind::Server
 }
 
-/// The outcome that the client had, and others that can look the same to it.
-fn outcomes(report: &Report, kind: ErrorKind) -> (Outcome, &'static [Outcome]) {
-    use Outcome::{HandoffFailed, HandoffNotBegun, HandoffSkipped, HandoffStalled, LinkFailed, ScanUnfinished};
+/// Whether users or their accounts cause this error in a healthy service too.
+pub(crate) fn is_users_error(reason: &str) -> bool {
+    matches!(ErrorKind::of(reason, ""), ErrorKind::Account | ErrorKind::State | ErrorKind::SignedOut)
+}
+
+/// The client's own step, and then those whose faults can look the same to it.
+fn steps(report: &Report, kind: ErrorKind) -> &'static [Step] {
+    use Step::{Answer, Approve, Connect, History, HistoryStart, Link, Open, Scan, SignIn, StayLinked};
     match (report.stage, kind) {
-        _ if report.error.trim().eq_ignore_ascii_case(DENIED) => (Outcome::Denied, &[]),
-        (Stage::History, _) => (HandoffStalled, &[HandoffFailed, HandoffNotBegun, HandoffSkipped, LinkFailed]),
+        _ if report.error.trim().eq_ignore_ascii_case(DENIED) => &[Approve],
+        (_, ErrorKind::Account) => &[Approve, Link, Scan, StayLinked],
         // The device would have to go through all of them again.
-        (_, ErrorKind::SignedOut) => (LinkFailed, &[ScanUnfinished, HandoffStalled, HandoffFailed]),
-        (Stage::Open | Stage::Session, _) => (LinkFailed, &[]),
-        (_, ErrorKind::Expired | ErrorKind::Network | ErrorKind::Other) => (LinkFailed, &[ScanUnfinished]),
-        _ => (LinkFailed, &[]),
+        (_, ErrorKind::SignedOut | ErrorKind::Storage) => &[Link, Open, Scan, Answer, Approve, History, StayLinked],
+        (Stage::History, _) => &[History, HistoryStart],
+        (Stage::Session, _) => &[Connect, SignIn, StayLinked, Open],
+        (Stage::Open, _) => &[Open, Scan, Approve, Link],
+        (Stage::Scan, _) => &[Scan, Open, Answer, Approve, Link],
+        (Stage::Approve, _) => &[Approve, Answer, Link, Open, Scan],
+        (Stage::Link, _) => &[Link, Approve, Answer, Open, Scan],
+        (Stage::Unknown, _) => &[Link, Open, Scan, Answer, Approve, SignIn, Connect, StayLinked],
     }
 }
 
-/// Takes the window with the strongest evidence of a fault, or else the longest. It stops at a fault that has ended.
+/// Takes the measure and the window with the strongest evidence of a fault that has not ended. Without one, takes the
+/// longest window of the first step that has enough attempts.
 fn attribute<'a>(
-    shortest: &'a Analysis,
     windows: &[&'a Analysis],
-    outcome: Outcome,
+    steps: &[Step],
     report: &'a Report,
-) -> Attribution<'a> {
-    let mut best = Attribution::new(shortest, outcome, report);
-    for (index, window) in windows.iter().enumerate().skip(1) {
-        let next = Attribution::new(window, outcome, report);
-        if let Finding::Fault { group, .. } = next.finding
-            && window.has_ended(next.model, &group, &windows[..index])
-        {
-            break;
-        }
-        if !matches!(best.finding, Finding::Fault { .. }) || weight(&next) >= weight(&best) {
-            best = next;
+    labels: &'a Labels,
+) -> Option<Attribution<'a>> {
+    let mut best = None;
+    for (position, step) in steps.iter().enumerate() {
+        // Reports lack the other device's labels, so they name a cause only once they have opened a record.
+        let selects =
+            |it: &Measure| it.step == *step && (it.is_of_losses() || (position == 0 && it.kind != Kind::Reported));
+        for (index, window) in windows.iter().enumerate() {
+            let found: Vec<_> =
+                window.models(selects).map(|model| Attribution::new(window, model, report, labels)).collect();
+            let has_ended = |it: &Attribution<'_>| matches!(it.finding, Finding::Fault { group, .. } if window.has_ended(it.model, &group, &windows[..index]));
+            let is_past = found.iter().any(has_ended);
+            for next in found.into_iter().filter(|it| !has_ended(it)) {
+                let is_total = next.model.measure.kind == Kind::Lost && !is_past;
+                // With so many measures, some are always a little worse by chance.
+                let counts = match next.finding {
+                    Finding::Fault { .. } => true,
+                    Finding::Suspicious => is_total && (position == 0 || next.is_mostly_failing()),
+                    Finding::Healthy | Finding::Inconclusive => is_total,
+                };
+                let rank = (weight(&next), std::cmp::Reverse(position));
+                if counts && best.as_ref().is_none_or(|(highest, _)| rank >= *highest) {
+                    best = Some((rank, next));
+                }
+            }
+            if is_past {
+                break;
+            }
         }
     }
-    best
+    best.map(|(_, best)| best)
 }
 
-/// Ranks findings: a fault with the client's own error, any fault by its score, a doubt, and then the rest.
+/// Ranks findings: a fault with the client's own error, any fault by its score, a doubt, health, and too few attempts.
 fn weight(attribution: &Attribution<'_>) -> (u8, f64) {
     match attribution.finding {
         Finding::Fault { group, .. } => {
-            (2 + u8::from(has_clients_error(attribution)), attribution.model.regression.gain(&group))
+            (3 + u8::from(has_clients_error(attribution)), attribution.model.regression.gain(&group))
         }
-        Finding::Suspicious => (1, 0.0),
-        Finding::Healthy | Finding::Inconclusive => (0, 0.0),
+        Finding::Suspicious => (2, 0.0),
+        Finding::Healthy => (1, 0.0),
+        Finding::Inconclusive => (0, 0.0),
     }
 }
 
@@ -123,31 +159,41 @@ fn has_clients_error(attribution: &Attribution<'_>) -> bool {
     attribution.same_error_share(|key| group.contains(key)) >= SAME_ERROR_SHARE_MIN
 }
 
-/// The wave of sign-outs or of refused renewals that the client's session may be part of.
-fn wave(windows: &[&Analysis], report: &Report, kind: ErrorKind) -> Option<Anomaly> {
-    let is_own_app = |wave: &Anomaly| match wave.dimension.as_str() {
-        "app_version" => wave.value.eq_ignore_ascii_case(report.app_version.trim()),
-        "platform" => wave.value.eq_ignore_ascii_case(report.platform.trim()),
-        _ => true,
+/// The cause of an open fault that users have been told of, and that this client may have met.
+fn known_fault<'a>(faults: &'a [Fault], steps: &[Step], report: &Report, labels: &Labels) -> Option<&'a Anomaly> {
+    let may_have = |(dimension, value): (&str, &str)| match labels.get(dimension) {
+        Some(own) => own.eq_ignore_ascii_case(value),
+        // A client knows its own device, but not the other one.
+        None => {
+            dimension.starts_with(APPROVER_PREFIX) != report.is_by_approver()
+                || !crate::steps::labels::is_detail(dimension)
+        }
     };
-    let mut waves = (0..windows.len()).flat_map(|index| sessions::detect(windows[index], &windows[..index]));
-    match kind {
-        ErrorKind::SignedOut => waves.find(|wave| wave.outcome == Outcome::SignedOut),
-        _ if report.stage != Stage::Session => None,
-        _ => waves.find(|it| it.reason.eq_ignore_ascii_case(report.error.trim()) && is_own_app(it)),
-    }
+    let applies =
+        |it: &&Anomaly| it.severity > Severity::Notice && steps.contains(&it.step) && it.labels.iter().all(may_have);
+    let current =
+        open_worst_first(faults).into_iter().filter(|it| it.state == FaultState::Active || it.step() == Step::History);
+    current.into_iter().find_map(|fault| fault.symptoms.iter().find(applies))
 }
 
 /// What is wrong beyond the client's own device.
 struct Trouble<'a> {
     fault: Option<Conclusion>,
     wave: Option<Anomaly>,
+    /// Whether other users report the same.
+    is_shared: bool,
     snapshot: &'a Snapshot,
     incidents: &'a [IncidentNotice],
 }
 
-fn conclude(report: &Report, kind: ErrorKind, attribution: &Attribution<'_>, trouble: Trouble<'_>) -> Conclusion {
-    let Trouble { fault, wave, snapshot, incidents } = trouble;
+fn conclude(
+    report: &Report,
+    kind: ErrorKind,
+    attribution: Option<&Attribution<'_>>,
+    trouble: Trouble<'_>,
+) -> Conclusion {
+    let Trouble { fault, wave, is_shared, snapshot, incidents } = trouble;
+    let finding = attribution.map_or(Finding::Inconclusive, |it| it.finding);
     if let Some(wave) = wave {
         return Conclusion::wave(&wave);
     }
@@ -173,27 +219,30 @@ fn conclude(report: &Report, kind: ErrorKind, attribution: &Attribution<'_>, tro
     };
     let leaderless = leaderless(snapshot, report);
     let is_unanswered = matches!(kind, ErrorKind::Server | ErrorKind::Network);
-    // A policy can cause "too old" or "too many devices". Any other fact about the account stands.
-    let is_by_policy = fault.as_ref().is_some_and(|fault| fault.cause == Cause::Rollout)
-        && has_clients_error(attribution)
-        && (kind == ErrorKind::Outdated || (kind == ErrorKind::Account && report.scope.is_empty()));
-    // So can an app that denies by itself.
-    let is_overruled = is_by_policy || (fault.is_some() && attribution.model.outcome == Outcome::Denied);
+    // A policy can cause "too old" or "too many devices", and an app can deny scans or fill an account by itself.
+    let has_error = attribution.is_some_and(has_clients_error);
+    let is_filled = report.error == "COMPANION_LIMIT_REACHED"
+        && attribution.is_some_and(|it| it.model.measure.step == Step::StayLinked);
+    let is_overruled = fault.as_ref().is_some_and(|fault| match kind {
+        ErrorKind::Outdated => has_error && fault.cause == Cause::Rollout,
+        ErrorKind::Account => (has_error || is_filled) && report.scope.is_empty(),
+        _ => false,
+    });
     let own = match (stated, &fault, &leaderless) {
         (Some(stated), ..) if !is_overruled => stated,
         (_, Some(fault), _) => return fault.clone(),
         (_, _, Some(leaderless)) if is_unanswered => return leaderless.clone(),
-        _ => match attribution.finding {
-            Finding::Healthy => clock.unwrap_or_else(|| Conclusion::local(kind, report.stage)),
-            finding => Conclusion::inconclusive(kind, matches!(finding, Finding::Suspicious)),
+        _ => match finding {
+            Finding::Healthy => clock.unwrap_or_else(|| Conclusion::local(kind, report)),
+            finding => Conclusion::inconclusive(matches!(finding, Finding::Suspicious)),
         },
     };
     // Users who are told that the problem is theirs reinstall, sign out and link again. That must wait.
     let incident = incident_region.map(|region| Conclusion::outage(region, "An incident is open"));
     let elsewhere = snapshot.unavailable_regions.first().filter(|_| is_unanswered && report.home_region.is_empty());
-    let elsewhere = elsewhere.map(|_| Conclusion::inconclusive(kind, true));
-    let is_failing = matches!(attribution.finding, Finding::Suspicious) && attribution.is_mostly_failing();
-    let doubt = is_failing.then(|| Conclusion::inconclusive(kind, true));
+    let elsewhere = elsewhere.map(|_| Conclusion::inconclusive(true));
+    let is_failing = matches!(finding, Finding::Suspicious) && attribution.is_some_and(Attribution::is_mostly_failing);
+    let doubt = (is_failing || is_shared).then(|| Conclusion::inconclusive(true));
     match (own.cause, fault.or(leaderless).or(incident).or(doubt)) {
         (Cause::LocalClock | Cause::LocalNetwork | Cause::LocalState, Some(wider)) => wider.despite(&own, kind),
         (Cause::Unknown, Some(wider)) => wider,

@@ -70,13 +70,41 @@ pub struct Diagnosis {
     /// `companion` or `approver`, if the cause is the app or the platform of that device.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub device: String,
+    /// What the user can try, in order. Empty if nothing on the user's side can help.
+    #[serde(default)]
+    pub steps: Vec<SafeStep>,
+}
+
+/// Something that a user can try without risk to any session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+#[non_exhaustive]
+pub enum SafeStep {
+    Refresh,
+    OtherBrowser,
+    PrivateWindow,
+    CheckClock,
+    OtherNetwork,
+}
+
+impl SafeStep {
+    /// An instruction for the user.
+    pub fn text(self) -> &'static str {
+        match self {
+            Self::Refresh => "Refresh the page, or restart the app.",
+            Self::OtherBrowser => "Try another browser.",
+            Self::PrivateWindow => "Try a private window.",
+            Self::CheckClock => "Check the device's date and time.",
+            Self::OtherNetwork => "Try another network.",
+        }
+    }
 }
 
 /// The failures of one group of attempts, and of the attempts that it was compared with.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Evidence {
     /// `region`, `home_region`, `platform`, `app_version`, `approver_platform`, `approver_app_version`,
-    /// `policy_version` or `all`.
+    /// `policy_version`, another dimension such as `browser`, or `all`.
     pub dimension: String,
     pub value: String,
     pub attempts: u64,

@@ -53,7 +53,7 @@ fn report(text: &str) -> Report {
     let mut words = text.split(' ').map(str::to_owned);
     let [error, region, platform, app_version, policy] = [(); 5].map(|()| words.next().unwrap_or_default());
     let policy_version = policy.parse().ok();
-    Report { stage: Stage::Approve, error, region, platform, app_version, policy_version, ..Report::default() }
+    Report { stage: Stage::Link, error, region, platform, app_version, policy_version, ..Report::default() }
 }
 
 #[track_caller]
@@ -214,7 +214,7 @@ fn history_reports_are_judged_by_handoffs() {
     }
     let history = |text| Report { stage: Stage::History, ..report(text) };
     assert!(check(&snapshot, &history("TIMEOUT eu web 2.0"), Platform, "web").message.starts_with("Loading history"));
-    check(&snapshot, &history("TIMEOUT eu ios 2.0"), LocalNetwork, "");
+    check(&snapshot, &history("TIMEOUT eu ios 2.0"), Unknown, "");
     check(&snapshot, &report("TIMEOUT eu web 2.0"), LocalNetwork, "");
 }
 

@@ -18,11 +18,20 @@ impl History {
     /// The counts before the last day, or the older half of a shorter history. A new fault or release therefore takes
     /// a day to enter the baseline. It has no expected renewals.
     pub fn baseline(&self, node: &str, now_ms: u64) -> Baseline {
-        let Some((first, _)) = self.within(node, 0..now_ms).next() else { return Baseline::default() };
-        let end_ms = now_ms.saturating_sub(((now_ms - first.start_ms) / 2).clamp(LAG_MS_MIN, DAY_MS));
-        let counts = merge(self.snapshots(node, 0..end_ms).filter(|record| record.taken_at_ms <= end_ms));
-        let seconds = end_ms.saturating_sub(first.start_ms) / 1_000;
-        Baseline { seconds, segments: counts.approver_segments, sessions: counts.sessions, ..Baseline::default() }
+        // The records of release 0.3.0 lack several kinds of loss, whose usual rate would seem to be 0.
+        let first = self.snapshots(node, 0..now_ms).find(|record| record.counts_steps);
+        let Some(first) = first.or_else(|| self.snapshots(node, 0..now_ms).next()) else { return Baseline::default() };
+        let start_ms = first.taken_at_ms - 1_000 * u64::from(first.window_seconds);
+        let end_ms = now_ms.saturating_sub(((now_ms - start_ms) / 2).clamp(LAG_MS_MIN, DAY_MS));
+        let counts = merge(self.snapshots(node, start_ms..end_ms).filter(|record| record.taken_at_ms <= end_ms));
+        Baseline {
+            seconds: end_ms.saturating_sub(start_ms) / 1_000,
+            segments: counts.approver_segments,
+            sessions: counts.sessions,
+            groups: counts.groups,
+            label_totals: counts.label_totals,
+            ..Baseline::default()
+        }
     }
 
     /// The renewals that the last 15 minutes would have had at the rate before them, less the fall that the same time

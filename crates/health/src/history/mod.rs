@@ -25,6 +25,7 @@ use crate::merge::{self, Segments};
 use crate::outcome::sum;
 use crate::snapshot::{Interval, SessionCount, Snapshot};
 use crate::sources::Sources;
+use crate::steps::{GroupTable, Loss, StepCount};
 
 const MINUTE_MS: u64 = 1_000 * LONG_INTERVAL_SECONDS as u64;
 const QUARTER_MS: u64 = 1_000 * HISTORY_INTERVAL_SECONDS as u64;
@@ -120,13 +121,13 @@ impl History {
         let parts = self.snapshots(node, period.clone()).map(|mut part| {
             let step_ms = step_ms(&period);
             let to_end_ms = i128::from(period.end) - i128::from(part.taken_at_ms);
-            part.series.retain_mut(|interval| {
-                let Ok(age_ms) = u64::try_from(to_end_ms + 1_000 * i128::from(interval.age_seconds)) else {
-                    return false;
-                };
-                interval.age_seconds = seconds(age_ms - age_ms % step_ms);
+            let move_to_period = |age_seconds: &mut u32| {
+                let Ok(age_ms) = u64::try_from(to_end_ms + 1_000 * i128::from(*age_seconds)) else { return false };
+                *age_seconds = seconds(age_ms - age_ms % step_ms);
                 age_ms < period.end - period.start
-            });
+            };
+            part.series.retain_mut(|interval| move_to_period(&mut interval.age_seconds));
+            part.step_series.retain_mut(|interval| move_to_period(&mut interval.age_seconds));
             part
         });
         of_period(Snapshot { nodes_reporting: vec![node.to_owned()], ..merge::merge(parts) }, &period)
@@ -153,9 +154,13 @@ pub fn align(period: Range<u64>, now_ms: u64) -> Range<u64> {
 /// Adds up what several nodes' [`History::by_node`] returned. Of the copies of one node's counts, the fullest is used.
 pub fn combine(parts: impl IntoIterator<Item = Snapshot>, period: &Range<u64>) -> Snapshot {
     let size = |part: &Snapshot| {
-        let events = (part.anomalies.len() + part.operator_actions.len()) as u64;
+        let events =
+            (part.anomalies.len() + part.operator_actions.len() + part.faults.len() + part.markers.len()) as u64;
         let counts = part.finest_segments().iter().map(merge::volume).chain(part.sessions.iter().map(|it| it.count));
-        sum(counts.chain([events]))
+        let steps = part.groups.iter().flat_map(|group| &group.steps).map(StepCount::attempts);
+        let updates =
+            part.faults.iter().map(|fault| fault.last_seen_ms.saturating_sub(fault.detected_ms) + fault.state as u64);
+        sum(counts.chain(steps).chain(updates).chain([events]))
     };
     let mut fullest = BTreeMap::<String, Snapshot>::new();
     for part in parts {
@@ -208,13 +213,22 @@ fn encode(node: &str, counts: &Snapshot) -> Vec<u8> {
     }
     let mut busiest: Vec<_> = counts.sessions.iter().collect();
     busiest.sort_by_key(|count| std::cmp::Reverse(count.count));
-    let mut named_max = RECORD_BYTES_MAX / 64;
+    let mut groups = GroupTable::default();
+    groups.add_groups(&counts.groups);
+    let mut label_totals = GroupTable::default();
+    label_totals.add_label_totals(&counts.groups);
+    label_totals.add_groups(&counts.label_totals);
+    let mut named_max = RECORD_BYTES_MAX / 128;
     loop {
         let mut record = Snapshot {
             taken_at_ms: counts.taken_at_ms,
             window_seconds: counts.window_seconds,
             nodes_reporting: vec![node.to_owned()],
             series: counts.series.clone(),
+            step_series: counts.step_series.clone(),
+            counts_steps: counts.counts_steps,
+            faults: counts.faults.iter().rev().take(named_max.max(4)).cloned().collect(),
+            markers: counts.markers.iter().take(named_max.max(8)).cloned().collect(),
             sign_outs: counts.sign_outs.clone(),
             anomalies: counts.anomalies.iter().take(named_max.max(8)).cloned().collect(),
             operator_actions: counts.operator_actions.iter().take(named_max.max(8)).cloned().collect(),
@@ -226,6 +240,10 @@ fn encode(node: &str, counts: &Snapshot) -> Vec<u8> {
             return pb::Snapshot::from(record).encode_to_vec();
         }
         record.approver_segments = merge::bounded(segments.clone(), named_max);
+        record.groups = groups.clone().bounded(0, named_max);
+        record.label_totals = label_totals.clone().busiest(named_max);
+        let steps = record.groups.iter_mut().chain(&mut record.label_totals).flat_map(|group| &mut group.steps);
+        steps.flat_map(StepCount::losses_mut).for_each(Loss::anonymize);
         for count in &busiest {
             let count = SessionCount { sources: Sources::default(), ..(*count).clone() };
             merge::add_session_count_within(&mut record.sessions, &count, named_max);

@@ -85,7 +85,7 @@ fn copies_beyond_the_limit_go_oldest_first() {
     save_minute(&mut history, "own", START_MS, 1);
     for number in 0..3_500 {
         let nodes_reporting = vec![format!("n{}", number % 7)];
-        let nodes_missing = vec!["x".repeat(16_000)];
+        let nodes_missing = vec!["x".repeat(32_000)];
         let taken_at_ms = START_MS + (number + 1) * MINUTE_MS;
         let window_seconds = 60;
         let copy = pb::Snapshot { taken_at_ms, window_seconds, nodes_reporting, nodes_missing, ..Default::default() };

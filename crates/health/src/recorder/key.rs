@@ -2,6 +2,7 @@
 
 use crate::limits::LABEL_BYTES_MAX;
 use crate::snapshot::{Cohort, Segment};
+use crate::steps::{Labels, labels};
 
 /// Stands for the platforms or app versions beyond the limit on segments.
 pub const OTHER: &str = "other";
@@ -16,16 +17,28 @@ const COMMON_PLATFORMS: [&str; 9] =
 /// Makes a client's string safe to show. Letters, digits, ASCII punctuation and inner spaces stay; control characters,
 /// direction marks and everything else become `?`.
 pub fn label(text: &str) -> String {
+    let mut label = String::new();
+    push_label(&mut label, text);
+    label
+}
+
+/// Appends the [`label`] of `text`.
+pub(crate) fn push_label(to: &mut String, text: &str) {
+    if (1..=LABEL_BYTES_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return to.push_str(text);
+    }
+    let start = to.len();
     let is_plain = |c: char| c.is_ascii_graphic() || c.is_alphanumeric() || c == ' ';
-    let mut label = String::with_capacity(text.len().min(LABEL_BYTES_MAX));
     for c in text.trim().chars().map(|c| if is_plain(c) { c } else { '?' }) {
-        if label.len() + c.len_utf8() > LABEL_BYTES_MAX {
+        if to.len() - start + c.len_utf8() > LABEL_BYTES_MAX {
             break;
         }
-        label.push(c);
+        to.push(c);
     }
-    label.truncate(label.trim_end().len());
-    if label.is_empty() { UNKNOWN.to_owned() } else { label }
+    to.truncate(start + to[start..].trim_end().len());
+    if to.len() == start {
+        to.push_str(UNKNOWN);
+    }
 }
 
 /// Maps a platform to a closed set, ignoring ASCII case.
@@ -79,6 +92,28 @@ impl SegmentKey {
 
     pub fn cohort(&self) -> Cohort {
         self.cohort
+    }
+
+    /// The segment's dimensions, followed by `details`.
+    pub(crate) fn labels(&self, details: [&str; 2]) -> Labels {
+        let policy = self.policy_version.to_string();
+        let mut text = String::with_capacity(192 + details[0].len() + details[1].len());
+        for (dimension, value) in [
+            (labels::APP_VERSION, self.app_version.as_str()),
+            (labels::APPROVER_APP_VERSION, &self.approver.1),
+            (labels::PLATFORM, &self.platform),
+            (labels::APPROVER_PLATFORM, &self.approver.0),
+            (labels::REGION, &self.region),
+            (labels::HOME_REGION, &self.home_region),
+            (labels::POLICY_VERSION, &policy),
+            (labels::COHORT, if self.cohort == Cohort::Candidate { "candidate" } else { "" }),
+        ] {
+            if !value.is_empty() {
+                text.extend([dimension, "=", value, "\n"]);
+            }
+        }
+        text.extend(details);
+        Labels(text)
     }
 
     pub(crate) fn of(segment: &Segment) -> Self {

@@ -3,6 +3,7 @@
 //! **Invariant:** memory does not depend on what clients send, and no count is lost to the limit on segments: it moves
 //! to an `other` segment of the same region and cohort.
 
+mod answers;
 mod heavy_hitters;
 mod key;
 pub mod retries;
@@ -12,13 +13,17 @@ mod windows;
 
 use std::sync::Arc;
 
+pub(crate) use key::push_label;
 pub use key::{OPERATOR, OTHER, SegmentKey, UNKNOWN, common_platform, label};
 pub use windows::Windows;
 
+use self::answers::Answers;
 use self::heavy_hitters::{Admission, HeavyHitters};
-use crate::limits::{APPROVER_SEGMENTS_TRACKED_MAX, SEGMENTS_TRACKED_MAX};
-use crate::snapshot::{Anomaly, OperatorAction, ReasonCount, Segment, SessionCount, Snapshot, Stage};
+use crate::faults::{self, Fault};
+use crate::limits::{ANSWER_DEADLINE_MS, APPROVER_SEGMENTS_TRACKED_MAX, SEGMENTS_TRACKED_MAX};
+use crate::snapshot::{Anomaly, Marker, OperatorAction, ReasonCount, Segment, SessionCount, Snapshot, Stage};
 use crate::sources::Sources;
+use crate::steps::{Attempt, Labels, Step, StepResult, UserGroup, Users};
 use crate::{latency, merge};
 
 /// A link needs an account's approval, so it is better evidence that a segment is real than an opened ticket.
@@ -44,6 +49,8 @@ pub enum Observation {
         stage: Stage,
         ms: u64,
     },
+    /// Counts in the pairing's group of users. All others count in its segment's funnel.
+    Step(Step, StepResult),
 }
 
 impl Observation {
@@ -61,12 +68,8 @@ impl Observation {
             Self::Declined(stage, reason) => merge::add_reason(&mut counts.declined, &one(stage, reason)),
             Self::Unfinished(stage, reason) => merge::add_reason(&mut counts.unfinished, &one(stage, reason)),
             Self::ScanDue => counts.scans_due += 1,
-            Self::Latency { stage, ms } => {
-                let buckets = counts.latency.entry(stage).or_default();
-                let bucket = latency::bucket(ms);
-                buckets.resize(buckets.len().max(bucket + 1), 0);
-                buckets[bucket] += 1;
-            }
+            Self::Latency { stage, ms } => latency::record(counts.latency.entry(stage).or_default(), ms),
+            Self::Step(..) => {}
         }
     }
 }
@@ -77,6 +80,7 @@ pub struct Recorder {
     /// Anyone can invent these keys, so they do not compete with those that have an approver.
     companions: HeavyHitters<SEGMENTS_TRACKED_MAX>,
     approvers: HeavyHitters<APPROVER_SEGMENTS_TRACKED_MAX>,
+    answers: Answers,
     windows: Windows,
 }
 
@@ -94,6 +98,19 @@ impl Recorder {
         observations: &[Observation],
         sources: &[u32],
     ) {
+        self.record_pairing(now_ms, delay_ms, key, observations, &Attempt::new(sources, &[]), [""; 2]);
+    }
+
+    /// Like [`Self::record_after`]. `details` are the further [`Labels`] of both devices.
+    pub fn record_pairing(
+        &mut self,
+        now_ms: u64,
+        delay_ms: u64,
+        key: &SegmentKey,
+        observations: &[Observation],
+        attempt: &Attempt,
+        details: [&str; 2],
+    ) {
         let is_link = observations.contains(&Observation::Linked);
         let weight = if is_link { LINK_WEIGHT } else { 1 };
         let admission = match key.has_approver() {
@@ -108,13 +125,82 @@ impl Recorder {
             }
             Admission::Untracked => Arc::new(key.overflow()),
         };
+        let is_step = |observation: &Observation| matches!(observation, Observation::Step(..));
+        let labels = if observations.iter().any(is_step) { key.labels(details) } else { Labels::default() };
+        let sources: Vec<_> = attempt.sources().collect();
         self.windows.update(now_ms, delay_ms, |slice| {
-            let counts = slice.segments.entry(key.clone()).or_default();
-            observations.iter().for_each(|observation| observation.add_to(counts, sources));
+            if !observations.iter().all(is_step) {
+                let counts = slice.segments.entry(key.clone()).or_default();
+                observations.iter().for_each(|observation| observation.add_to(counts, &sources));
+            }
             if is_link {
-                slice.events.link_sources.add(&Sources::of(sources));
+                slice.events.link_sources.add(&Sources::of(&sources));
+            }
+            let groups = if key.has_approver() { &mut slice.groups } else { &mut slice.anonymous_groups };
+            for observation in observations {
+                if let Observation::Step(step, result) = *observation {
+                    groups.record(now_ms, &labels, step, result, attempt);
+                }
             }
         });
+        if observations.contains(&Observation::Scanned)
+            && let Some(scan) = attempt.ticket().and_then(|ticket| self.answers.get(ticket))
+        {
+            scan.labels = labels;
+            scan.attempt = *attempt;
+        }
+    }
+
+    /// Starts to wait for the answer to a scan, which must then be recorded as [`Observation::Scanned`].
+    pub fn expect_answer(&mut self, now_ms: u64, ticket: [u8; 16], ttl_ms: u64) {
+        self.count_due_answers(now_ms);
+        self.answers.expect(ticket, now_ms + ttl_ms.min(ANSWER_DEADLINE_MS));
+    }
+
+    /// Does nothing unless this node waits for the answer.
+    pub fn record_answer(&mut self, ticket: [u8; 16], result: StepResult) {
+        if let Some(scan) = self.answers.get(ticket) {
+            scan.result.get_or_insert(result);
+        }
+    }
+
+    /// Call it before [`Self::windows`].
+    pub fn count_due_answers(&mut self, now_ms: u64) {
+        while let Some((due_ms, scan, result)) = self.answers.take_due(now_ms) {
+            if !scan.labels.is_empty() {
+                self.record_step(due_ms, &scan.labels, Step::Answer, result, &scan.attempt);
+            }
+        }
+    }
+
+    /// Records a step that has no segment.
+    pub fn record_step(&mut self, now_ms: u64, labels: &Labels, step: Step, result: StepResult, attempt: &Attempt) {
+        let is_anonymous = matches!(result, StepResult::Reported(_)) || matches!(step, Step::SignIn | Step::Connect);
+        self.windows.update(now_ms, 0, |slice| {
+            let groups = if is_anonymous { &mut slice.anonymous_groups } else { &mut slice.groups };
+            groups.record(now_ms, labels, step, result, attempt);
+        });
+    }
+
+    /// Adds what a gateway has just counted.
+    pub fn record_groups(&mut self, now_ms: u64, mut groups: Vec<UserGroup>) {
+        for loss in groups.iter_mut().flat_map(|group| &mut group.steps).flat_map(|count| count.losses_mut()) {
+            loss.first_ms = now_ms;
+            loss.last_ms = now_ms;
+        }
+        self.windows.update(now_ms, 0, |slice| {
+            groups.iter().for_each(|group| slice.anonymous_groups.insert(&group.labels, &group.steps));
+        });
+    }
+
+    /// Keeps the present state of a fault for the history, which names no user.
+    pub fn record_fault(&mut self, now_ms: u64, fault: &Fault) {
+        let fault = Fault { user_hashes: Users::default(), ..fault.clone() };
+        self.windows.update(now_ms, 0, |slice| faults::add(&mut slice.events.faults, &fault));
+    }
+
+    pub fn record_marker(&mut self, now_ms: u64, marker: &Marker) {
+        self.windows.update(now_ms, 0, |slice| merge::add_marker(&mut slice.events.markers, marker));
     }
 
     pub fn record_sign_out(&mut self, now_ms: u64, reason: &'static str) {
@@ -146,6 +232,7 @@ impl Recorder {
 
     /// The minutes whose counts have changed since the last call, for [`Windows::minute`].
     pub fn take_changed_minutes(&mut self, now_ms: u64) -> Vec<u64> {
+        self.count_due_answers(now_ms);
         self.windows.take_changed_minutes(now_ms)
     }
 }

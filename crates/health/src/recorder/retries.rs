@@ -86,6 +86,37 @@ impl<K: Ord + Clone, V: Default> RecentValues<K, V> {
     }
 }
 
+/// Like [`RecentValues`], but quicker, because a key cannot be removed.
+#[non_exhaustive]
+pub struct LatestValues<K, V> {
+    values: BTreeMap<K, V>,
+    order: VecDeque<K>,
+}
+
+impl<K, V> Default for LatestValues<K, V> {
+    fn default() -> Self {
+        Self { values: BTreeMap::new(), order: VecDeque::new() }
+    }
+}
+
+impl<K: Ord + Copy, V> LatestValues<K, V> {
+    pub fn get(&self, key: &K) -> Option<&V> {
+        self.values.get(key)
+    }
+
+    pub fn insert(&mut self, key: K, value: V) {
+        if self.values.insert(key, value).is_some() {
+            return;
+        }
+        if self.order.len() >= FOLLOWED_MAX
+            && let Some(oldest) = self.order.pop_front()
+        {
+            self.values.remove(&oldest);
+        }
+        self.order.push_back(key);
+    }
+}
+
 /// Retryable errors in their grace period, at most one for each key.
 pub struct GraceQueue<T> {
     items: BTreeMap<u64, (u64, T)>,

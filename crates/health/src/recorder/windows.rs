@@ -10,6 +10,7 @@ use crate::limits::{
 use crate::merge;
 use crate::outcome::sum;
 use crate::snapshot::{Interval, Segment, Snapshot};
+use crate::steps::{GroupTable, StepInterval, add_totals};
 
 type LongRing = Ring<LONG_INTERVAL_SECONDS, WINDOW_SECONDS_MAX>;
 
@@ -18,12 +19,21 @@ type LongRing = Ring<LONG_INTERVAL_SECONDS, WINDOW_SECONDS_MAX>;
 pub(super) struct Slice {
     /// The names in the values are left empty.
     pub(super) segments: BTreeMap<Arc<SegmentKey>, Segment>,
+    pub(super) groups: GroupTable,
+    /// Anyone can invent these, so they do not compete with the others.
+    pub(super) anonymous_groups: GroupTable,
     /// Only the fields that [`merge::add_events`] adds.
     pub(super) events: Snapshot,
 }
 
 impl Slice {
     fn add(&mut self, other: &Self) {
+        self.add_funnel(other);
+        other.groups.iter().for_each(|(labels, steps)| self.groups.insert(labels, steps));
+        other.anonymous_groups.iter().for_each(|(labels, steps)| self.anonymous_groups.insert(labels, steps));
+    }
+
+    fn add_funnel(&mut self, other: &Self) {
         for (key, counts) in &other.segments {
             merge::add_counts(self.segments.entry(key.clone()).or_default(), counts);
         }
@@ -62,11 +72,21 @@ impl<const INTERVAL_SECONDS: u32, const SPAN_SECONDS: u32> Ring<INTERVAL_SECONDS
         for age in (0..=older).rev() {
             let slice = Self::number(at_ms).checked_sub(age.into()).and_then(|number| self.0.get(&number));
             let slice = slice.cloned().unwrap_or_default();
-            total.add(&slice);
-            series.push(slice.interval(age * INTERVAL_SECONDS));
+            total.add_funnel(&slice);
+            let mut steps = Vec::new();
+            for (labels, counts) in slice.groups.iter().chain(slice.anonymous_groups.iter()) {
+                total.groups.add(labels, counts);
+                add_totals(&mut steps, counts.iter().map(Into::into));
+            }
+            let age_seconds = age * INTERVAL_SECONDS;
+            total.events.step_series.extend((!steps.is_empty()).then_some(StepInterval { age_seconds, steps }));
+            series.push(slice.interval(age_seconds));
         }
         let segments = total.segments.into_iter().map(|(key, counts)| (Arc::unwrap_or_clone(key), counts)).collect();
-        merge::with_segments(Snapshot { series, ..total.events }, segments)
+        merge::with_segments(
+            Snapshot { series, groups: total.groups.into_groups(), counts_steps: true, ..total.events },
+            segments,
+        )
     }
 }
 
@@ -108,7 +128,8 @@ impl Windows {
         let mut segments = merge::Segments::new();
         merge::add_segments(&mut segments, minute.finest_segments());
         let segments = segments.into_iter().map(|(key, counts)| (Arc::new(key), counts)).collect();
-        let saved = Slice { segments, events: minute.clone() };
+        let mut saved = Slice { segments, events: minute.clone(), ..Slice::default() };
+        saved.groups.add_groups(&minute.user_groups());
         let start_ms = minute.taken_at_ms.saturating_sub(1_000 * u64::from(LONG_INTERVAL_SECONDS));
         // The seconds were not saved. The start of the minute keeps old counts out of the shortest windows.
         if start_ms <= now_ms {

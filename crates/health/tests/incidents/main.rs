@@ -3,6 +3,8 @@
 #![allow(clippy::unwrap_used)]
 
 mod generator;
+mod outages;
+mod site;
 mod week;
 mod world;
 

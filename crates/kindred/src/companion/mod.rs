@@ -15,7 +15,7 @@ use kindred_cli::output::{self, Exit, Output, fields};
 use kindred_cli::process::signals::{self, Hangup, unless_interrupted};
 use kindred_cli::records::{describe_tombstone, session_device, session_json};
 use kindred_client::watch::TicketWatch;
-use kindred_client::{Client, Device, RetryPolicy, request_id};
+use kindred_client::{Client, ClientLabels, Device, RetryPolicy, request_id};
 use kindred_core::code::MatchNumber;
 use kindred_core::id::{AccountId, KeyType, SessionId, TicketId, hex, unhex};
 use kindred_core::model::Requester;
@@ -64,7 +64,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     let retry_policy = RetryPolicy { attempts: 60, ..RetryPolicy::default() };
 
     let account = args.account.as_deref().map(account_id).transpose().context("--account").map_err(Exit::usage)?;
-    let client = args.nodes.client()?;
+    let client = args.nodes.client()?.with_labels(ClientLabels::default());
     let mut file = KeyFile::open_or_create_as(&args.keys, args.key_type)?;
     let device = unless_interrupted(connect::device(&client, &mut file)).await.ok_or_else(cancelled)??;
     let mut companion = Companion { client: client.with_retry_policy(retry_policy), file, device, output: args.output };

@@ -32,6 +32,14 @@ pub(super) enum Command {
         )]
         tickets_per_second: u32,
     },
+    /// Post an update to an open incident. Users see it in the public status.
+    Update {
+        /// Incident id. Defaults to the only open incident.
+        id: Option<u64>,
+        /// One line for users, of at most 256 bytes.
+        #[arg(long, value_name = "TEXT")]
+        message: String,
+    },
     /// Close an incident.
     Close {
         /// Incident id. Defaults to the only open incident.
@@ -40,7 +48,7 @@ pub(super) enum Command {
         #[arg(long, value_name = "TEXT")]
         note: Option<String>,
     },
-    /// List the open and recent incidents: their state, and who opened and closed them.
+    /// List the open and recent incidents: their state, their updates, and who opened and closed them.
     List,
     /// Write a self-contained HTML page about an incident or any period of the last 8 days.
     ///
@@ -61,10 +69,21 @@ pub(super) async fn run(client: &Client, command: Command, output: Output) -> an
             let text = format!("Incident {id} is open for {scope}. Close it with `kindred ctl incident close {id}`.");
             output.print(&json!({ "incident": incident_json(&incident) }), text)
         }
+        Command::Update { id, message } => {
+            let id = match id {
+                Some(id) => id,
+                None => only_open_incident(client, "update").await?,
+            };
+            let request = pb::UpdateIncidentRequest { request_id, id, message };
+            let reply = client.update_incident(request).await.rpc_context("update")?;
+            let incident = reply.incident.unwrap_or_default();
+            let text = format!("Posted the update to incident {id} for {}.", scope(&incident));
+            output.print(&json!({ "incident": json_with_updates(&incident, &reply.updates) }), text)
+        }
         Command::Close { id, note } => {
             let id = match id {
                 Some(id) => id,
-                None => only_open_incident(client).await?,
+                None => only_open_incident(client, "close").await?,
             };
             let request = pb::CloseIncidentRequest { request_id, id, note: note.unwrap_or_default() };
             let incident = client.close_incident(request).await.rpc_context("close")?.incident.unwrap_or_default();
@@ -76,16 +95,16 @@ pub(super) async fn run(client: &Client, command: Command, output: Output) -> an
     }
 }
 
-async fn only_open_incident(client: &Client) -> anyhow::Result<u64> {
-    let state = client.get_linking().await.rpc_context("close")?;
+async fn only_open_incident(client: &Client, action: &str) -> anyhow::Result<u64> {
+    let state = client.get_linking().await.rpc_context(action)?;
     let open: Vec<_> = state.incidents.iter().filter(|incident| incident.closed.is_none()).collect();
     match open.as_slice() {
-        _ if state.is_stale => Err(Exit::unavailable("close: the metadata shard has no leader; try again")),
-        [] => Err(Exit::refused("close: no incident is open")),
+        _ if state.is_stale => Err(Exit::unavailable(format!("{action}: the metadata shard has no leader; try again"))),
+        [] => Err(Exit::refused(format!("{action}: no incident is open"))),
         [only] => Ok(only.id),
         all => {
             let all: Vec<_> = all.iter().map(|incident| format!("{} ({})", incident.id, scope(incident))).collect();
-            Err(Exit::usage(format!("close: several incidents are open; pass one of these ids: {}", all.join(", "))))
+            Err(Exit::usage(format!("{action}: several incidents are open; pass one of these ids: {}", all.join(", "))))
         }
     }
 }
@@ -96,7 +115,7 @@ fn scope(incident: &pb::Incident) -> String {
 
 fn list(state: &pb::GetLinkingReply, output: Output) -> anyhow::Result<()> {
     if output == Output::Json {
-        let incidents = json_list(&state.incidents, incident_json);
+        let incidents = json_list(&state.incidents, |incident| json_with_updates(incident, &state.incident_updates));
         return output::json(&json!({ "incidents": incidents, "stale": state.is_stale }));
     }
     let when = |event: &pb::LinkingEvent| format!("{} by {}", timestamp(event.wall_ms), author(event));
@@ -121,10 +140,29 @@ fn list(state: &pb::GetLinkingReply, output: Output) -> anyhow::Result<()> {
     } else {
         print!("{}", lines(&rows));
     }
+    for incident in &state.incidents {
+        let updates = updates_of(incident, &state.incident_updates);
+        if !updates.is_empty() {
+            println!("\nUpdates to incident {}:", incident.id);
+        }
+        for update in updates {
+            println!("  {}: {}", when(update), printable(&update.note));
+        }
+    }
     if state.is_stale {
         println!("{STALE_WARNING}");
     }
     Ok(())
+}
+
+fn updates_of<'a>(incident: &pb::Incident, all: &'a [pb::PostedUpdate]) -> Vec<&'a pb::LinkingEvent> {
+    all.iter().filter(|update| update.incident == incident.id).filter_map(|update| update.event.as_ref()).collect()
+}
+
+fn json_with_updates(incident: &pb::Incident, all: &[pb::PostedUpdate]) -> Value {
+    let mut fields = incident_json(incident);
+    fields["updates"] = updates_of(incident, all).into_iter().map(event_json).collect();
+    fields
 }
 
 fn incident_json(incident: &pb::Incident) -> Value {

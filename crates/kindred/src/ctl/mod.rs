@@ -58,15 +58,16 @@ enum Command {
     /// Without a quorum, the command shows the last state that a node knows, and `stale` is true.
     ///
     /// JSON has `status`, `problems`, `notices`, `stale`, `nodes`, `shards`, `tolerance`, `balance`, `transfer`,
-    /// `differing_settings`, `upgrade`, `linking` and `anomalies`. Each problem or notice has `kind`, `level`,
-    /// `message`, `next_step`, `nodes` and `shards`.
+    /// `differing_settings`, `upgrade`, `linking`, `anomalies`, `faults` and `gateways`. Each problem or notice has
+    /// `kind`, `level`, `message`, `next_step`, `nodes` and `shards`.
     ///
     /// The kinds of level `unhealthy` are no_quorum, leader_lacks_keys, no_members and stale. Those of `degraded` are
     /// node_unreachable, node_catching_up, nodes_missing, voters_missing, membership_changing, node_leaving, forming,
     /// short_of_disk and settings_differ. A healthy cluster can have the notices node_drained, node_crash_looping,
     /// zone_loss_not_survived, region_loss_not_survived, timings_differ, upgrade_pending, rebalancing, resharding,
-    /// incident_open, rollout_halted, users_unknown and users_affected. The last reports an anomaly of pairing health,
-    /// and like every notice it leaves the exit code 0.
+    /// incident_open, rollout_halted, clocks_differ, gateway_missing, gateway_silent, gateways_differ,
+    /// gateway_name_shared, gateway_certificate, gateway_clock, users_unknown, fault_open and users_affected. The last
+    /// two report an open fault that may affect users, and one that does. Every notice leaves the exit code 0.
     ///
     /// In `balance`, `partial` means that some shard is not on every node, and `balanced` that nothing is moving or
     /// planned. `moves` has the shards being copied, and `planned` those that are next. `transfer` is the split or
@@ -82,9 +83,9 @@ enum Command {
     ///
     /// Pass several nodes in --address, so that the pages keep working while one is down.
     Console(console::Args),
-    /// Show what is unusual, the rate of each outcome, and the pairing funnel with the worst groups first.
+    /// Show what is wrong, for whom and since when, and the next step.
     ///
-    /// It groups by region, home region, the companion's app, the approver's app and policy, and exits with 0 however
+    /// The share of users who succeeded follows, over time, by step and by group. The command exits with 0 however
     /// unhealthy the service is. JSON output is the snapshot that `ctl diagnose --snapshot` reads.
     Health(pairing_health::health::Args),
     /// Find the most likely cause of a client's failure. It asks the cluster, or works offline from a saved snapshot.

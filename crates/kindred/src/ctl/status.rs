@@ -68,14 +68,18 @@ pub(super) async fn run(nodes: &ClusterArgs, args: &Args, output: Output) -> any
 async fn read(observer: &Observer, args: &Args) -> anyhow::Result<Report> {
     let Observation { status, client } = observer.observe().await?;
     let health = timeout(LINKING_TIMEOUT, client.health(SHORT_INTERVAL_SECONDS));
-    let (linking, health) = tokio::join!(timeout(LINKING_TIMEOUT, client.get_linking()), health);
-    let report = Report::new(&status, linking.ok().and_then(Result::ok).as_ref(), args.nodes);
+    let gateways = timeout(LINKING_TIMEOUT, client.list_gateways());
+    let (linking, health, gateways) = tokio::join!(timeout(LINKING_TIMEOUT, client.get_linking()), health, gateways);
+    let mut report = Report::new(&status, linking.ok().and_then(Result::ok).as_ref(), args.nodes);
+    if let Ok(Ok(list)) = gateways {
+        report = report.with_gateways(&list);
+    }
     Ok(match health {
-        Ok(Ok(snapshot)) => report.with_anomalies(Ok(snapshot.anomalies.into_iter().map(Into::into).collect())),
+        Ok(Ok(snapshot)) => report.with_health(Ok(snapshot.into())),
         // Release 0.1.0 has no pairing health.
         Ok(Err(error)) if is_unimplemented(&error) => report,
-        Ok(Err(error)) => report.with_anomalies(Err(error.to_string())),
-        Err(_) => report.with_anomalies(Err(format!("no node answered in {} s", LINKING_TIMEOUT.as_secs()))),
+        Ok(Err(error)) => report.with_health(Err(error.to_string())),
+        Err(_) => report.with_health(Err(format!("no node answered in {} s", LINKING_TIMEOUT.as_secs()))),
     })
 }
 

@@ -9,7 +9,7 @@ use futures::future::LocalBoxFuture;
 use kindred_cli::cluster::Cluster;
 use kindred_cli::output::Exit;
 use kindred_core::env::Env;
-use kindred_gateway::{AllowedOrigin, Config, LinkUrl, Ownership, PublicGateway, demo};
+use kindred_gateway::{AllowedOrigin, Config, GatewayName, LinkUrl, Ownership, PublicGateway, demo};
 use tokio::net::TcpListener;
 
 use super::lan::{Lan, LanListener};
@@ -78,9 +78,12 @@ impl GatewayArgs {
         let mut config =
             Config { origins: self.allow_origin, link_url: self.link_url, ..Config::new(Ownership::Development) };
         config.dpop.required = self.require_dpop;
+        config.release = crate::gateway::release();
+        config.has_status_page = true;
         // Both listeners get the same routes, and so share the relay's blobs.
         let routes = demo::router(env, self.demo_assets.as_deref());
         let serve = |config: Config, listener: TcpListener| {
+            let config = Config { name: GatewayName::of_host("dev", listener.local_addr()?.port().into()), ..config };
             let gateway = PublicGateway::new(config, cluster.net.clone(), &cluster.gateways(), env)?;
             anyhow::Ok(gateway.serve(listener, routes.clone(), std::future::pending()))
         };

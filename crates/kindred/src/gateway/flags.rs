@@ -162,14 +162,12 @@ impl ConfigFlags {
         let freshness = access.dpop_nonce_key.as_deref().map(read_nonce_key).transpose()?;
         Ok(Config {
             home_region: ownership.home_region.clone().unwrap_or_default(),
-            ownership: ownership.into_ownership()?,
             methods: access.allow_method,
             origins: access.allow_origin,
             public_url: network.public_url,
             trusted_proxies: network.trusted_proxy,
             location_header: network.location_header,
             geo_database: network.geo_database,
-            loopback_alias: None,
             link_url,
             dpop: dpop::Options {
                 required: access.require_dpop,
@@ -193,8 +191,7 @@ impl ConfigFlags {
                 anonymous_writes_per_minute: limits.anonymous_writes_per_minute,
                 read_timeout: Duration::from_secs(limits.read_timeout),
             },
-            cluster_timeout: None,
-            node_connections_max: usize::MAX,
+            ..Config::new(ownership.into_ownership()?)
         })
     }
 }

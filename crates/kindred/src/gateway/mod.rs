@@ -13,7 +13,7 @@ use kindred_cli::output::Exit;
 use kindred_cli::process::signals::{self, Hangup};
 use kindred_cli::process::{self, open_files};
 use kindred_client::gateway::{Gateway, Mode, Options};
-use kindred_gateway::{Config, Ownership, PublicGateway};
+use kindred_gateway::{Config, GatewayName, Ownership, PublicGateway};
 use kindred_node::readiness::Answer;
 use kindred_wire::net::{Net, Tcp};
 use kindred_wire::tasks::CriticalTasks;
@@ -34,6 +34,12 @@ pub struct Args {
     /// Address for /livez, /readyz and /metrics, over plain HTTP. Do not expose it.
     #[arg(long, value_name = "HOST:PORT", env = "KINDRED_GATEWAY_LISTEN_OPERATIONS")]
     listen_operations: Option<String>,
+    /// This gateway's name in health and in `kindred ctl status` [default: the host name and the port of --listen].
+    #[arg(long, value_name = "NAME", env = "KINDRED_GATEWAY_NAME")]
+    name: Option<GatewayName>,
+    /// Serve a status page for users at /status.html.
+    #[arg(long, env = "KINDRED_GATEWAY_STATUS_PAGE", value_parser = clap::builder::BoolishValueParser::new())]
+    status_page: bool,
     /// Keep the recent sign-outs in this file, so that the gateway can repeat them to a restored cluster even if it has
     /// restarted meanwhile.
     #[arg(long, value_name = "FILE", env = "KINDRED_GATEWAY_STATE_FILE")]
@@ -57,6 +63,9 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     let mut config = args.config.into_config(args.links.link_url.clone()).map_err(Exit::usage)?;
     let routes = args.links.into_routes(config.public_url.as_ref()).map_err(Exit::usage)?;
     config.cluster_timeout = args.nodes.timeout();
+    config.name = args.name.unwrap_or_else(|| default_name(&args.listen));
+    config.release = release();
+    config.has_status_page = args.status_page;
     let logs = kindred_cli::config::Telemetry { log: args.log, ..Default::default() };
     telemetry::init(&logs, telemetry::Component::Gateway, None)?;
     if args.lifeline {
@@ -124,6 +133,21 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     }
 }
 
+pub(crate) fn release() -> String {
+    match env!("KINDRED_COMMIT") {
+        "" => env!("CARGO_PKG_VERSION").to_owned(),
+        commit => format!("{} ({commit})", env!("CARGO_PKG_VERSION")),
+    }
+}
+
+/// If the system picks the port, the process id takes its place.
+fn default_name(listen: &str) -> GatewayName {
+    let uname = || String::from_utf8(std::process::Command::new("uname").arg("-n").output().ok()?.stdout).ok();
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").ok().or_else(uname);
+    let port = listen.rsplit(':').next().and_then(|port| port.parse::<u32>().ok()).filter(|port| *port > 0);
+    GatewayName::of_host(host.as_deref().unwrap_or("gateway"), port.unwrap_or_else(std::process::id))
+}
+
 fn cannot_listen(address: &str, error: &std::io::Error) -> anyhow::Error {
     Exit::usage(format!("cannot listen on {address}: {error}"))
 }
@@ -150,5 +174,6 @@ fn log_start(config: &Config, listen: std::net::SocketAddr) {
             "tokens are sent unencrypted; pass --public-certificate, or --trusted-proxy for a proxy with TLS"
         );
     }
-    tracing::info!(%listen, tls = config.tls.is_some(), require_dpop = config.dpop.required, "serving devices");
+    let name = config.name.as_str();
+    tracing::info!(%listen, name, tls = config.tls.is_some(), require_dpop = config.dpop.required, "serving devices");
 }

@@ -1,8 +1,11 @@
 //! What gateways observed about a link request. It helps the owner to notice a request from someone else.
 
 use kindred_cli::records::escaped;
-use kindred_wire::pb::pairing::v1::{NetworkMatch, RequestContext};
+use kindred_wire::pb::pairing::v1::{NetworkMatch, RequestContext, ScanTicketReply};
 use serde_json::{Value, json};
+
+const INCIDENT_WARNING: &str = "WARNING: The service has a problem, and scammers use such times to send fake codes. \
+    Support never asks you to scan or type a code. Approve only a device that is in front of you.";
 
 pub(super) fn to_json(context: &RequestContext) -> Value {
     let network = match context.network() {
@@ -27,8 +30,14 @@ pub(super) fn rows(context: &RequestContext) -> impl Iterator<Item = (&'static s
     rows.into_iter().filter(|(_, value)| !value.is_empty()).map(|(name, value)| (name, escaped(value)))
 }
 
+/// All warnings about a request, one on each line.
+pub(super) fn warning_lines(reply: &ScanTicketReply) -> String {
+    let incident = reply.is_during_incident.then(|| INCIDENT_WARNING.to_owned());
+    incident.into_iter().chain(reply.context.as_ref().and_then(warning)).map(|text| text + "\n").collect()
+}
+
 /// A warning if the two devices do not seem to be together.
-pub(super) fn warning(context: &RequestContext) -> Option<String> {
+fn warning(context: &RequestContext) -> Option<String> {
     let place = escaped(&context.place);
     let own = escaped(&context.approver_place);
     let mismatch = match context.network() {
@@ -69,6 +78,16 @@ mod tests {
             assert_eq!(to_json(&context)["mismatch"], expected.is_some(), "{context:?}");
             assert!(warning(&context).unwrap_or_default().contains(expected.unwrap_or_default()), "{context:?}");
         }
+    }
+
+    #[test]
+    fn an_incident_adds_a_warning_with_or_without_a_context() {
+        let mut reply = ScanTicketReply::default();
+        assert_eq!(warning_lines(&reply), "");
+        reply.is_during_incident = true;
+        assert!(warning_lines(&reply).contains("fake codes"));
+        reply.context = Some(context(NetworkMatch::Different, "", ""));
+        assert_eq!(warning_lines(&reply).lines().count(), 2);
     }
 
     #[test]

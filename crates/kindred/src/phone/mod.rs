@@ -16,7 +16,7 @@ use kindred_cli::connect::{self, ClusterArgs, RpcContext as _, is_final, rpc_err
 use kindred_cli::keys::{KeyFile, account_id, session_id};
 use kindred_cli::output::{Exit, Output};
 use kindred_cli::process::signals::{self, Hangup};
-use kindred_client::{Approve, Client, Error, LinkedDevice, Qr};
+use kindred_client::{Approve, Client, ClientLabels, Error, LinkedDevice, Qr};
 use kindred_core::code::MatchNumber;
 use kindred_core::id::{KeyType, PublicKey, SessionId, TicketId};
 use kindred_wire::convert::raw;
@@ -235,7 +235,7 @@ impl Command {
 }
 
 pub async fn run(args: Args) -> anyhow::Result<()> {
-    let client = args.command.client(args.nodes.client()?);
+    let client = args.command.client(args.nodes.client()?.with_labels(ClientLabels::default()));
     let output = args.output;
     if let Command::Register { account, home, name } = &args.command {
         return register(&client, &args, account, home, name.as_deref()).await;
@@ -375,11 +375,7 @@ impl Phone {
             Output::Table => print!("{}", show::describe_request(&self.member, reply)),
             // The prompt goes to standard error, so that standard output holds only JSON.
             Output::Json if !yes => eprint!("{}", show::describe_request(&self.member, reply)),
-            Output::Json => {
-                if let Some(warning) = reply.context.as_ref().and_then(context::warning) {
-                    eprintln!("{warning}");
-                }
-            }
+            Output::Json => eprint!("{}", context::warning_lines(reply)),
         }
     }
 

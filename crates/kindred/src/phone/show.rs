@@ -57,6 +57,7 @@ pub(super) fn scanned(member: &LinkedDevice, reply: &ScanTicketReply, output: Ou
         "device": device_json(&requester.device.unwrap_or_default()),
         "location": requester.location,
         "context": reply.context.as_ref().map(context::to_json),
+        "during_incident": reply.is_during_incident,
         "ticket_age_ms": reply.ticket_age_ms,
         "ticket_ttl_ms": reply.ticket_ttl_ms,
         "companions": reply.companions,
@@ -86,7 +87,7 @@ pub(super) fn describe_request(member: &LinkedDevice, reply: &ScanTicketReply) -
     if let Some(number) = match_number(reply) {
         rows.push(("  number", format!("{number} (must match the other device)")));
     }
-    let warning = reply.context.as_ref().and_then(context::warning).map(|text| text + "\n").unwrap_or_default();
+    let warning = context::warning_lines(reply);
     format!("A device is requesting to link to {}:\n{}{warning}", member.account, fields(&rows))
 }
 

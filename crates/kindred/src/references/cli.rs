@@ -8,7 +8,7 @@ use super::{check, doc_comment, read, summary, table};
 
 const PAGES: [(&str, &[&str]); 3] = [
     ("servers", &["serve", "dev", "gateway", "edge", "recover", "keys", "certificates", "config", "completion"]),
-    ("devices", &["phone", "companion", "token"]),
+    ("devices", &["phone", "companion", "token", "probe"]),
     ("ctl", &["ctl"]),
 ];
 

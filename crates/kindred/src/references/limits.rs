@@ -73,7 +73,7 @@ fn page_is_current() {
         INCARNATIONS_MAX,
     };
     let rollouts = limits! { kindred_core::linking::limits, "crates/core/src/linking/limits.rs":
-        STAGES_MAX, ROLLOUTS_KEPT, OPEN_INCIDENTS_MAX, CLOSED_INCIDENTS_KEPT, TEXT_BYTES_MAX,
+        STAGES_MAX, ROLLOUTS_KEPT, OPEN_INCIDENTS_MAX, CLOSED_INCIDENTS_KEPT, INCIDENT_UPDATES_KEPT, TEXT_BYTES_MAX,
     };
     let admission = limits! { kindred_admission::limits, "crates/admission/src/limits.rs":
         SHEDDABLE_QUEUED_MAX, SHEDDABLE_WAIT_MAX.as_millis(), PROTECTED_QUEUED_MAX, PROTECTED_WAIT_MAX.as_millis(),
@@ -84,13 +84,22 @@ fn page_is_current() {
         REPEAT_MS, FOLLOWED_MAX, HISTORY_KEPT_SECONDS, HISTORY_DETAILED_SECONDS, HISTORY_INTERVAL_SECONDS,
         RECORD_BYTES_MAX, HISTORY_COPIES, HISTORY_BYTES_MAX,
     };
+    let gateways = limits! { kindred_wire::gateways, "crates/wire/src/gateways.rs":
+        REPORT_INTERVAL_MS, MISSING_AFTER_MS, FORGOTTEN_AFTER_MS, GATEWAYS_MAX, REPORT_BYTES_MAX, REPORT_ENTRIES_MAX,
+        REPORT_TEXT_BYTES_MAX,
+    };
     let mut backend = limits! { kindred_backend::limits, "crates/backend/src/limits.rs":
         REQUEST_BYTES_MAX, CONNECTIONS_MAX, LISTINGS_MAX, EVENT_STREAMS_MAX, STREAM_DURATION.as_millis(), KEYS_MAX,
         WEBHOOK_SECRETS_MAX, RELOAD_INTERVAL.as_millis(),
     };
     backend.extend(domain! {
         EVENT_RETENTION_MS_DEFAULT, EVENT_RETENTION_MS_MAX, EVENT_BATCH_MAX, WEBHOOKS_MAX, WEBHOOK_EVENTS_HELD_MAX,
+        FAULT_ANNOUNCEMENT_DELAY_MS, FAULT_RECORD_LOST_MS, ANNOUNCED_FAULTS_MAX,
     });
+    let probe = limits! { crate::probe::limits, "crates/kindred/src/probe/limits.rs":
+        ROUND_SECONDS_MAX, INTERVAL_SECONDS_MAX, CONFIRMATION_INTERVAL.as_millis(), CLEANUP_TIMEOUT.as_millis(),
+        LOGIN_REUSE_SECONDS_MAX, LOGIN_BYTES_MAX, RESPONSE_BYTES_MAX,
+    };
     let sections = [
         ("Requests", requests),
         ("Pairing", pairing),
@@ -102,6 +111,8 @@ fn page_is_current() {
         ("Rollouts and incidents", rollouts),
         ("Admission control", admission),
         ("Pairing health", health),
+        ("Gateway health", gateways),
+        ("Probe", probe),
     ];
     check("limits.md", &[sections.map(section).concat()]);
 }

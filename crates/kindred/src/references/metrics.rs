@@ -4,7 +4,7 @@ use super::{check, table};
 use crate::telemetry::{self, Row};
 
 /// The metric tables, under the heading of the programs that export them.
-const SECTIONS: [(&str, &[&[Row]]); 4] = [
+const SECTIONS: [(&str, &[&[Row]]); 5] = [
     (
         "Node",
         &[
@@ -17,6 +17,7 @@ const SECTIONS: [(&str, &[&[Row]]); 4] = [
     ),
     ("Sidecar", &[crate::sidecar::metrics::ALL]),
     ("Public gateway", &[kindred_gateway::metrics::ALL]),
+    ("Probe", &[crate::probe::metrics::ALL]),
     ("All servers", &[kindred_wire::metrics::ALL, telemetry::ALL]),
 ];
 
@@ -40,7 +41,10 @@ fn names_follow_the_convention() {
         let words: Vec<_> = name.split('_').collect();
         let has_crate_prefix = matches!(
             words[..2],
-            ["kindred", "process" | "wire" | "replica" | "frontend" | "node" | "backend" | "edge" | "gateway"]
+            [
+                "kindred",
+                "process" | "wire" | "replica" | "frontend" | "node" | "backend" | "edge" | "gateway" | "probe"
+            ]
         );
         let has_valid_suffix = (*kind == "counter") == name.ends_with("_total");
         if !has_crate_prefix || !has_valid_suffix || help.is_empty() || name.ends_with("_ms") {

@@ -56,7 +56,7 @@ pub async fn unlinked_device(client: &Client, file: &mut KeyFile) -> anyhow::Res
         },
         _ => Err(Exit::usage(format!(
             "{keys} already holds session {session} of account {account}, which is not known to have ended; use a new \
-             key file, or end the session first (`kindred phone sign-out` for a primary)"
+             key file"
         ))),
     }
 }

@@ -26,7 +26,7 @@ pub const ALL: &[Row] = &[
     (
         BUILD_INFO,
         "gauge",
-        "component: node, gateway, sidecar; version; commit",
+        "component: node, gateway, sidecar, probe; version; commit",
         "Always 1; the labels describe the program",
     ),
     kindred_telemetry::SPANS,
@@ -44,6 +44,7 @@ pub enum Component {
     Node,
     Gateway,
     Sidecar,
+    Probe,
 }
 
 impl Component {
@@ -52,6 +53,7 @@ impl Component {
             Self::Node => "node",
             Self::Gateway => "gateway",
             Self::Sidecar => "sidecar",
+            Self::Probe => "probe",
         }
     }
 }

@@ -15,7 +15,7 @@ struct_codec! {
     SessionSummary = SessionSummary { id, role, device }
     EventPage = EventsAnswer { last, batches }
     WebhookProgress = WebhookProgress {
-        version, cursor, saved_wall_ms, oldest_wall_ms, error, held: fields!(last_held, set_aside, is_disabled)
+        version, cursor, saved_wall_ms, oldest_wall_ms, error, faults, held: fields!(last_held, set_aside, is_disabled)
     }
     HeldEvent = HeldEvent(number, record)
 }

@@ -151,6 +151,7 @@ fn commands() -> Vec<Command> {
         account_commands(),
         version_3_commands(),
         crate::access::commands(),
+        crate::incidents::commands(),
         steps,
     ]
     .concat()

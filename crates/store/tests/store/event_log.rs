@@ -59,7 +59,7 @@ fn progress() -> WebhookProgress {
         saved_wall_ms: 3,
         oldest_wall_ms: 4,
         error: "503".into(),
-        held: Default::default(),
+        ..Default::default()
     }
 }
 

@@ -20,6 +20,7 @@ mod fuzz;
 mod golden;
 mod golden_coverage;
 mod handoff;
+mod incidents;
 mod key_types;
 mod keys;
 mod log_writer;

@@ -33,7 +33,15 @@ const SHARD: Option<ShardId> = Some(ShardId(101));
 fn registry() -> Registry {
     let opened = Event { kind: EventKind::Opened, operator: None, request: None, wall_ms: 1, note: String::new() };
     let region = Some(RegionIndex(2));
-    let incident = Incident { id: 3, region, message: "slow".into(), tickets_per_second: 4, opened, closed: None };
+    let incident = Incident {
+        id: 3,
+        region,
+        message: "slow".into(),
+        tickets_per_second: 4,
+        opened,
+        updates: Vec::new(),
+        closed: None,
+    };
     let rollouts = [RolloutState::Running, RolloutState::Halted, RolloutState::Completed].map(|state| Rollout {
         plan: Default::default(),
         previous: Default::default(),

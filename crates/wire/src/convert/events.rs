@@ -38,6 +38,14 @@ type_names! {
     LinkRequested = "link.requested",
     HandoffStalled = "handoff.stalled",
     Gap = "events.gap",
+    FaultStarted = "fault.started",
+    FaultUpdated = "fault.updated",
+    FaultEnded = "fault.ended",
+}
+
+/// Whether a type, or a pattern of types, is about faults. An endpoint gets those events only if it asks for them.
+pub fn is_fault_type(name: &str) -> bool {
+    name.starts_with("fault")
 }
 
 /// Encodes an event of a batch that was written at `wall_ms`.
@@ -60,6 +68,12 @@ pub fn event(
 pub fn gap(reason: pb::GapReason, source: &[u8], wall_ms: u64) -> pb::Event {
     let id = id(&[reason.as_str_name().as_bytes(), source].concat(), 0, wall_ms);
     pb::Event { id, wall_ms, kind: Some(Kind::Gap(pb::Gap { reason: reason.into() })), ..Default::default() }
+}
+
+/// Reports a change to a fault. `kind` is one of the three variants for faults.
+pub fn fault(kind: fn(pb::EventFault) -> Kind, fault: pb::EventFault, sequence: u64, wall_ms: u64) -> pb::Event {
+    let id = id(format!("fault/{}", fault.id).as_bytes(), sequence, wall_ms);
+    pb::Event { id, sequence, wall_ms, kind: Some(kind(fault)), ..Default::default() }
 }
 
 /// The time tells apart the events of two clusters that have the same account.

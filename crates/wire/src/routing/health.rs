@@ -7,7 +7,7 @@ use kindred_core::id::ShardId;
 use kindred_core::state_machine::events::Event;
 
 use crate::app::App;
-use crate::pb::status::v1::{Baseline, Segment, Snapshot, TicketRefusal};
+use crate::pb::status::v1::{Baseline, Fault, GatewayStanding, Segment, Snapshot, TicketRefusal};
 
 /// Maximum size of a [`HealthRequest`] or [`HealthReply`].
 pub const HEALTH_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -56,6 +56,15 @@ pub struct HealthRequest {
     /// Asks the same of this account's latest tickets; empty for none.
     #[prost(bytes = "vec", tag = "10")]
     pub account: Vec<u8>,
+    /// Asks for the receiver's fault records.
+    #[prost(bool, tag = "11")]
+    pub wants_faults: bool,
+    /// Like `callers`, for the devices that opened these tickets.
+    #[prost(message, repeated, tag = "12")]
+    pub openers: Vec<CallerNote>,
+    /// What the sender knows of gateways. It asks for the same of the receiver.
+    #[prost(message, optional, tag = "20")]
+    pub gateways: Option<GatewayNotes>,
 }
 
 /// A peer's answer to a [`HealthRequest`].
@@ -76,6 +85,31 @@ pub struct HealthReply {
     pub history: Vec<Snapshot>,
     #[prost(message, repeated, tag = "6")]
     pub tickets: Vec<TicketNote>,
+    #[prost(message, repeated, tag = "7")]
+    pub faults: Vec<Fault>,
+    #[prost(message, optional, tag = "20")]
+    pub gateways: Option<GatewayNotes>,
+}
+
+/// What one node knows of gateways.
+#[derive(Clone, PartialEq, prost::Message)]
+#[non_exhaustive]
+pub struct GatewayNotes {
+    /// Without states and differences.
+    #[prost(message, repeated, tag = "1")]
+    pub gateways: Vec<GatewayStanding>,
+    /// How long the node has run without a pause.
+    #[prost(uint64, tag = "2")]
+    pub listening_ms: u64,
+    /// The node's clock, in ms since the Unix epoch.
+    #[prost(uint64, tag = "3")]
+    pub wall_ms: u64,
+}
+
+impl GatewayNotes {
+    pub fn new(gateways: Vec<GatewayStanding>, listening_ms: u64, wall_ms: u64) -> Self {
+        Self { gateways, listening_ms, wall_ms }
+    }
 }
 
 /// In ms since the Unix epoch. The end is excluded.
@@ -98,6 +132,9 @@ pub struct CallerNote {
     /// A hash of the caller's address prefix.
     #[prost(fixed32, optional, tag = "3")]
     pub address: Option<u32>,
+    /// The caller's labels, as in `kindred.status.v1.UserGroup`.
+    #[prost(string, tag = "4")]
+    pub labels: String,
 }
 
 /// What a node remembers of a ticket beyond its record. Every field but the first may be empty.
@@ -172,6 +209,12 @@ pub struct Origin {
     /// Hashes of the account and the address prefix behind the attempt. They are not part of the segment.
     #[prost(fixed32, repeated, tag = "8")]
     pub sources: Vec<u32>,
+    /// The labels of the device that acted, as in `kindred.status.v1.UserGroup`.
+    #[prost(string, tag = "9")]
+    pub labels: String,
+    /// Empty if the attempt has no ticket.
+    #[prost(bytes = "vec", tag = "10")]
+    pub ticket: Vec<u8>,
 }
 
 /// An attempt that failed or was declined.

@@ -32,6 +32,7 @@ pub use self::names::{SPIFFE_ID_BYTES_MAX, shared_node_id};
 pub use self::pattern::Pattern;
 use self::roles::LocalProcess;
 pub use self::roles::{BuiltIn, PATTERNS_MAX, Roles};
+pub use self::validity::Expiry;
 use self::validity::ExpiryWarning;
 use crate::caller::Role;
 use crate::net::{Listener, Net, Stream};
@@ -208,6 +209,10 @@ impl Net for Tls {
 
     fn dial_node(&self, address: String, name: &str) -> BoxFuture<'static, io::Result<Stream>> {
         self.connect(address, Some(name))
+    }
+
+    fn certificate_expiry(&self) -> Option<Expiry> {
+        self.material.load().validity.expiry(UnixTime::now().as_secs())
     }
 
     fn unready_reason(&self) -> Option<String> {

@@ -53,6 +53,24 @@ impl Period {
     }
 }
 
+/// When a certificate chain stops being valid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Expiry {
+    /// The first expiry in the chain, in Unix seconds.
+    pub not_after: u64,
+    /// Whether a certificate is due for renewal, or has expired.
+    pub is_due: bool,
+}
+
+impl Expiry {
+    /// The expiry of a chain, which is not verified. `None` if no certificate's dates can be read.
+    pub fn of_chain(chain: &[CertificateDer<'_>], now: UnixTime) -> Option<Self> {
+        let periods = chain.iter().filter_map(|certificate| Period::of(certificate, "", Path::new("")));
+        Validity(periods.collect()).expiry(now.as_secs())
+    }
+}
+
 /// The periods of the certificates from the leaf to its CA.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Validity(Vec<Period>);
@@ -94,6 +112,11 @@ impl Validity {
     /// When the first certificate expires, in Unix seconds.
     pub(super) fn not_after(&self) -> Option<u64> {
         self.0.iter().map(|period| period.not_after).min()
+    }
+
+    pub(super) fn expiry(&self, now: u64) -> Option<Expiry> {
+        let not_after = self.not_after()?;
+        Some(Expiry { not_after, is_due: now > not_after || self.0.iter().any(|period| period.is_ending(now)) })
     }
 
     /// Fails unless every certificate is valid at `now`.
@@ -160,6 +183,12 @@ mod tests {
         assert_eq!((check(DAY), check(DAY + HOUR)), (Ok(()), Ok(())));
         assert!(check(DAY - 1).unwrap_err().starts_with("a.pem: the certificate is not valid before 1970-01-02T00"));
         assert!(check(DAY + HOUR + 1).unwrap_err().starts_with("a.pem: the certificate expired at 1970-01-02T01:00"));
+    }
+
+    #[test]
+    fn a_certificate_stays_due_after_it_has_expired() {
+        let is_due = |now| valid_for(HOUR).expiry(now).unwrap().is_due;
+        assert_eq!([DAY, DAY + HOUR - 60, 2 * DAY].map(is_due), [false, true, true]);
     }
 
     #[test]

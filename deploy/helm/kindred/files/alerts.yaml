@@ -4,6 +4,9 @@
 # A lost quorum is the minimum over all nodes, so one isolated node is only a warning. Certificate alerts follow the
 # lifetime, because a fixed threshold would always fire for a short-lived certificate. The time of the last backup
 # comes from Prometheus's history, because the node that sent it forgets it at a restart.
+#
+# A critical alert on a rate has no `for`, which could run out after the fix while the window still holds the failures.
+# It needs a long and a short window instead. Alerts on anomalies need no `for`, because fault records do not flicker.
 groups:
   - name: kindred-availability
     rules:
@@ -68,16 +71,47 @@ groups:
           summary: Shards keep changing their leaders.
           runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredleaderchurn
 
+  - name: kindred-probe
+    # The usual minute would be half of the time in which an outage must page.
+    interval: 10s
+    rules:
+      - alert: KindredProbeFailing
+        expr: max by (cluster, namespace, job) (max_over_time(kindred_probe_consecutive_failures[2m])) >= 2
+        labels: {severity: critical}
+        annotations:
+          summary: The probe cannot do what users do through the public URL.
+          runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredprobefailing
+      - alert: KindredProbeUnreliable
+        expr: |-
+          sum by (cluster, namespace, job) (increase(kindred_probe_failures_total[30m])) > 5
+            unless max by (cluster, namespace, job) (max_over_time(kindred_probe_consecutive_failures[30m])) >= 2
+        labels: {severity: warning}
+        annotations:
+          summary: Some of the probe's rounds fail.
+          runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredprobeunreliable
+      - alert: KindredProbeAbsent
+        expr: |-
+          count by (cluster, namespace, job) (max_over_time(kindred_probe_rounds_total[6h]) or up{job="kindred-probe"})
+            unless count by (cluster, namespace, job) (kindred_probe_rounds_total and changes(kindred_probe_rounds_total[6m]) > 0)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The probe does not run, so an outage of the public URL would go unnoticed.
+          runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredprobeabsent
+
   - name: kindred-requests
     rules:
       - alert: KindredCallsFailing
         expr: |-
           sum by (cluster, namespace, job) (
-            rate(kindred_frontend_refusals_total{reason=~"SHARD_UNAVAILABLE|OUTCOME_UNKNOWN|DISK_FULL"}[5m])
-          )
-            / sum by (cluster, namespace, job) (rate(kindred_frontend_call_seconds_count[5m]))
-            > 0.05
-        for: 5m
+            rate(kindred_frontend_refusals_total{reason=~"SHARD_UNAVAILABLE|OUTCOME_UNKNOWN|DISK_FULL"}[10m])
+          ) / sum by (cluster, namespace, job) (rate(kindred_frontend_call_seconds_count[10m])) > 0.05
+          and sum by (cluster, namespace, job) (
+            rate(kindred_frontend_refusals_total{reason=~"SHARD_UNAVAILABLE|OUTCOME_UNKNOWN|DISK_FULL"}[2m])
+          ) / sum by (cluster, namespace, job) (rate(kindred_frontend_call_seconds_count[2m])) > 0.05
+          and sum by (cluster, namespace, job) (
+            increase(kindred_frontend_refusals_total{reason=~"SHARD_UNAVAILABLE|OUTCOME_UNKNOWN|DISK_FULL"}[10m])
+          ) > 30
         labels: {severity: critical}
         annotations:
           summary: More than 5% of calls fail for a reason inside the cluster.
@@ -96,8 +130,9 @@ groups:
         expr: |-
           sum by (cluster, namespace, job) (rate(kindred_frontend_pairing_failures_total{stage!="history"}[10m]))
             > sum by (cluster, namespace, job) (rate(kindred_frontend_pairing_steps_total{step="linked"}[10m])) / 3
+          and sum by (cluster, namespace, job) (rate(kindred_frontend_pairing_failures_total{stage!="history"}[2m]))
+            > sum by (cluster, namespace, job) (rate(kindred_frontend_pairing_steps_total{step="linked"}[2m])) / 3
           and sum by (cluster, namespace, job) (rate(kindred_frontend_pairing_failures_total{stage!="history"}[10m])) > 3 / 60
-        for: 10m
         labels: {severity: critical}
         annotations:
           summary: More than a quarter of the attempts to link a device fail.
@@ -107,7 +142,6 @@ groups:
           max by (cluster, namespace, job) (
             kindred_frontend_anomalies{outcome=~"link_failed|scan_unfinished|denied"}
           ) > 0
-        for: 1m
         labels: {severity: critical}
         annotations:
           summary: Unusually many links fail, are denied or are never approved in a group of users.
@@ -117,20 +151,28 @@ groups:
           max by (cluster, namespace, job) (
             kindred_frontend_anomalies{outcome=~"handoff_not_begun|handoff_stalled|handoff_failed|handoff_skipped"}
           ) > 0
-        for: 1m
         labels: {severity: critical}
         annotations:
           summary: Unusually many new devices do not get their history.
           runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredhistorystuck
       - alert: KindredSignOutWave
-        expr: |-
-          max by (cluster, namespace, job) (
-            max_over_time(kindred_frontend_anomalies{outcome="signed_out"}[10m])
-          ) > 0
+        expr: max by (cluster, namespace, job) (kindred_frontend_anomalies{outcome="signed_out"}) > 0
         labels: {severity: critical}
         annotations:
           summary: Unusually many sessions are ending.
           runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredsignoutwave
+      - alert: KindredUsersAffected
+        expr: max by (cluster, namespace, job) (kindred_frontend_anomalies{outcome="other"}) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: Unusually many users cannot sign in, link again and again, or are lost in another way.
+          runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredusersaffected
+      - alert: KindredFaultOpen
+        expr: max by (cluster, namespace, job) (kindred_frontend_faults{severity=~"notice|warning"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: Health has found a fault that is minor or unconfirmed.
+          runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredfaultopen
       - alert: KindredRenewalsStopped
         expr: |-
           max by (cluster, namespace, job) (
@@ -232,6 +274,22 @@ groups:
         annotations:
           summary: A certificate that was not renewed expires within a day, or has expired.
           runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredcertificateexpiryimminent
+      - alert: KindredListenerCertificateExpiring
+        expr: kindred_wire_tls_listener_certificate_expiring == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: The certificate of a public gateway or of the backend API was not renewed in time.
+          runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredlistenercertificateexpiring
+      - alert: KindredListenerCertificateExpiryImminent
+        expr: |-
+          kindred_wire_tls_listener_certificate_expiry_timestamp_seconds - time() < 86400
+            and kindred_wire_tls_listener_certificate_expiring == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: The certificate of a public gateway or of the backend API expires within a day, or has expired.
+          runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredlistenercertificateexpiryimminent
       - alert: KindredCertificateRejected
         expr: sum without (outcome) (increase(kindred_wire_tls_reloads_total{outcome="refused"}[1h])) > 0
         labels: {severity: warning}
@@ -248,6 +306,20 @@ groups:
         annotations:
           summary: A public gateway has no serving node.
           runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredgatewaywithoutnodes
+      - alert: KindredGatewayMissing
+        expr: max by (cluster, namespace, job) (kindred_frontend_gateways{state="missing"}) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: A public gateway has stopped reporting without shutting down.
+          runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredgatewaymissing
+      - alert: KindredGatewaysDiffer
+        expr: max by (cluster, namespace, job) (kindred_frontend_gateways{state="differing"}) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: Public gateways have had different releases or settings for half an hour.
+          runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredgatewaysdiffer
       - alert: KindredIdentityKeysUnavailable
         expr: |-
           sum without (outcome) (increase(kindred_gateway_jwks_loads_total{outcome="failed"}[15m])) > 0
@@ -257,6 +329,13 @@ groups:
         annotations:
           summary: A public gateway cannot load the identity provider's keys.
           runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredidentitykeysunavailable
+      - alert: KindredIdentityKeysExpiring
+        expr: kindred_gateway_jwks_valid_seconds < 3600
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: A public gateway's copy of the identity provider's keys expires within an hour, or it has none.
+          runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredidentitykeysexpiring
       - alert: KindredSidecarStale
         expr: kindred_edge_age_seconds > 60 or kindred_edge_ready == 0
         for: 5m
@@ -303,6 +382,13 @@ groups:
         annotations:
           summary: The nodes have run different builds for two hours.
           runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredmixedversions
+      - alert: KindredClocksDiffer
+        expr: max by (cluster, namespace, job) (kindred_frontend_clock_spread_seconds) >= 2
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The nodes' clocks are two seconds or more apart.
+          runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredclocksdiffer
       - alert: KindredTelemetryDropped
         expr: |-
           rate(kindred_process_log_lines_dropped_total[5m]) > 0

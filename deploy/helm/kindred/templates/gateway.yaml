@@ -69,6 +69,9 @@ spec:
             - {{ printf "--%s=%s" $flag (join "," .) | quote }}
             {{- end }}
             {{- end }}
+            {{- if $gateway.statusPage }}
+            - --status-page
+            {{- end }}
             {{- if $gateway.requireDpop }}
             - --require-dpop
             {{- end }}

@@ -14,7 +14,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata: {{- toYaml $metadata | nindent 2 }}
 spec:
-  # The job is kindred, kindred-gateway or kindred-sidecar-example.
+  # The job is kindred, kindred-gateway, kindred-probe or kindred-sidecar-example.
   jobLabel: app.kubernetes.io/name
   selector:
     matchLabels:

@@ -43,7 +43,7 @@ class EventStream:
                         if line.get("type") == "checkpoint":
                             self.cursor = field(line, "cursor", str)
                             failures = 0
-                            backoff.reset()
+                            backoff.record_success()
                         elif "data" in line:
                             yield parse_event(line)
             except ValueError as error:

@@ -152,7 +152,7 @@ class Follower:
         if self._failures:
             _log.info("Following Kindred at %s", url)
         self._failures.clear()
-        self._backoff.reset()
+        self._backoff.record_success()
 
     def _record_failure(self, url: str, error: BackendError) -> None:
         previous = self._failures.get(url)

@@ -162,3 +162,49 @@ export type KindredEvent = {
     data: EventData[Type];
   };
 }[keyof EventData];
+
+/** A fault after the change that its event reports. */
+export interface FaultEventData {
+  /** The same in all events of the fault. Use it as the key of an alert. */
+  fault: string;
+  /** Orders the events of one fault. Ignore an event if you have handled a later one. */
+  sequence: number;
+  /** While it is `recovering`, no user has been affected lately, but the fault may return. */
+  state: 'active' | 'recovering' | 'ended';
+  /** The highest that it has had. `critical` and `outage` should page someone. */
+  severity: 'notice' | 'warning' | 'critical' | 'outage';
+  /** What is wrong and for whom, in English. It has text that clients chose, so escape it. */
+  cause: string;
+  /** What the operator should do, in English. Escape it too. */
+  next_step: string;
+  /** An estimate of the affected users. */
+  users: number;
+  /** The ids of a few affected tickets. */
+  tickets: string[];
+  /** When the first users were affected, in ms since the Unix epoch. */
+  started_ms: number;
+  /** When Kindred detected it. */
+  detected_ms: number;
+  /** Null until it has ended. */
+  ended_ms: number | null;
+  /** True if it has ended because no node has its record any more. Users may still be affected. */
+  record_lost: boolean;
+}
+
+/**
+ * A change to a fault that Kindred has detected. Only a webhook endpoint with `fault.*` in its `types` gets it, so it
+ * is not a {@link KindredEvent}. Such an endpoint's handler takes a {@link WebhookEvent}.
+ */
+export interface FaultEvent {
+  /** The key by which to deduplicate. */
+  id: string;
+  /** `fault.updated` reports a new cause, severity or state. */
+  type: 'fault.started' | 'fault.updated' | 'fault.ended';
+  /** When the change was announced, in RFC 3339. */
+  timestamp: string;
+  /** The fault after the change. */
+  data: FaultEventData;
+}
+
+/** What an endpoint that asks for faults can get. Declare your handler's parameter with this type. */
+export type WebhookEvent = KindredEvent | FaultEvent;

@@ -1,8 +1,9 @@
-import { Scope, sleep } from '../../concurrency/abort.js';
+import { Scope } from '../../concurrency/abort.js';
 import { KindredError } from '../../errors.js';
 import type { JsonObject } from '../json.js';
 import type { KindredEvent } from './event-types.js';
-import { reconnectDelayMs, type Transport } from './transport.js';
+import { Reconnects } from './reconnects.js';
+import type { Transport } from './transport.js';
 
 /** Where {@link KindredServer.events} starts, and how it reports its position. */
 export interface EventStreamOptions {
@@ -33,17 +34,21 @@ export function eventStream(
   async function* lines(signal: AbortSignal): AsyncGenerator<JsonObject> {
     const startedMs = Date.now();
     const reported = new Map<string, string>();
+    const reconnects = new Reconnects();
     let { sinceMs } = options;
     // Each response comes from the next node, because one that is cut off sends checkpoints as if nothing happened.
-    for (let index = 0, failures = 0; !signal.aborted; index++) {
+    for (let index = 0; !signal.aborted; index++) {
       const url = transport.url(index);
+      let hasNews = false;
+      reconnects.onRequest();
       try {
         for await (const line of transport.stream(url, 'events', cursor ? { cursor } : { since_ms: sinceMs }, signal)) {
           if (signal.aborted) return;
-          failures = 0;
+          hasNews ||= line.type !== 'checkpoint';
           reported.delete(url);
           yield line;
         }
+        await reconnects.afterEnd(hasNews, signal);
       } catch (error) {
         if (signal.aborted) return;
         if (!(error instanceof KindredError) || !error.retryable) throw error;
@@ -51,7 +56,7 @@ export function eventStream(
         reported.set(url, error.message);
         // The node's present has moved on by the time of the next attempt.
         sinceMs ??= startedMs;
-        await sleep(Math.max(reconnectDelayMs(++failures), error.retryAfterMs ?? 0), signal).catch(() => {});
+        await reconnects.afterFailure(signal, error.retryAfterMs);
       }
     }
   }

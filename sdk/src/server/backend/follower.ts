@@ -1,12 +1,13 @@
 // Follows the keys and revocations at one node at a time.
-import { Scope, sleep, waitFor } from '../../concurrency/abort.js';
+import { Scope, waitFor } from '../../concurrency/abort.js';
 import { notify } from '../../concurrency/observable.js';
 import { hasReason, KindredError } from '../../errors.js';
 import type { SessionState } from '../checks/state.js';
 import { PAUSE_MS_MIN, STALE_STAY_MS_MAX, SYNC_AGE_MS_MAX } from '../limits.js';
 import { type Checkpoint, toFeedLine } from './feed-lines.js';
 import { Pauses } from './pauses.js';
-import { isRejection, lost, reconnectDelayMs, type Transport } from './transport.js';
+import { Reconnects } from './reconnects.js';
+import { isRejection, lost, type Transport } from './transport.js';
 
 export interface FollowerListeners {
   /** Called with sessions that may have been revoked or suspended, and without ids if any may be affected. */
@@ -25,7 +26,7 @@ export class Follower {
   readonly #tried = new Map<string, boolean>();
   #pauses?: Pauses;
   #attempt?: Scope;
-  #failures = 0;
+  readonly #reconnects = new Reconnects();
   #cursor?: string;
   /** How long a node is followed although it lacks some shard's revocations. */
   #staleStayMs = SYNC_AGE_MS_MAX;
@@ -40,7 +41,7 @@ export class Follower {
   async run(signal: AbortSignal): Promise<void> {
     this.#pauses = new Pauses(signal, () => {
       this.#tried.clear();
-      this.#failures = 0;
+      this.#reconnects.reset();
       // The lines that were buffered during the pause would pass for current.
       this.#attempt?.end();
     });
@@ -56,7 +57,7 @@ export class Follower {
         // The revocations stay when a node cannot read the cursor, and the snapshot that follows only adds to them.
         if (this.#cursor !== undefined && hasReason(cause, 'INVALID_REQUEST')) this.#cursor = undefined;
         else this.#report(url, cause instanceof KindredError ? cause : lost(url, cause, true));
-        await sleep(reconnectDelayMs(++this.#failures), signal).catch(() => {});
+        await this.#reconnects.afterFailure(signal);
       });
     }
   }
@@ -90,6 +91,8 @@ export class Follower {
     for (let isFirst = true; ; isFirst = false) {
       let isCatchingUp = false;
       let isIdle = true;
+      let hasNews = false;
+      this.#reconnects.onRequest();
       for await (const object of this.#transport.stream(url, 'follow', { cursor: this.#cursor }, signal)) {
         this.#pauses?.detect();
         signal.throwIfAborted();
@@ -107,11 +110,14 @@ export class Follower {
           isIdle = true;
         } else if (line.type !== 'keys') {
           isIdle = false;
+          hasNews = true;
           this.#listeners.onSessions('sessions' in line ? line.sessions.map(({ id }) => id) : undefined);
           // The first response may hold snapshots of any length, which another node would send from their start.
           if (isFirst) [arrivedMs, isCatchingUp] = [performance.now(), true];
         }
       }
+      await this.#reconnects.afterEnd(hasNews, signal);
+      signal.throwIfAborted();
     }
   }
 
@@ -119,10 +125,7 @@ export class Follower {
   #checkSync(url: string, { sync, partial_sync }: Checkpoint, stayedMs: number, isCatchingUp: boolean): void {
     const contact = sync ?? partial_sync;
     const isCutOff = contact !== undefined && contact.newest_age_ms > SYNC_AGE_MS_MAX;
-    if (contact && !isCutOff) {
-      this.#failures = 0;
-      this.#tried.clear();
-    }
+    if (contact && !isCutOff) this.#tried.clear();
     if (sync && sync.oldest_age_ms <= SYNC_AGE_MS_MAX) {
       this.#staleStayMs = SYNC_AGE_MS_MAX;
       this.#failed.clear();

@@ -8,7 +8,7 @@ import { type ErrorReason, invalid, KindredError, messageOf } from '../../errors
 import { ATTEMPT_TIMEOUT_MS } from '../../limits.js';
 import { readBody } from '../body.js';
 import { isUnsigned, type JsonObject, parseObject } from '../json.js';
-import { CONNECT_TIMEOUT_MS, RECONNECT_MS_MAX, RECONNECT_MS_MIN, STREAM_IDLE_MS } from '../limits.js';
+import { CONNECT_TIMEOUT_MS, STREAM_IDLE_MS } from '../limits.js';
 import { parseNdjson } from './ndjson.js';
 
 const IDLE_CONNECTION_MS = 4_000;
@@ -140,11 +140,6 @@ export class Transport {
       request.once('response', resolve).end(text);
     });
   }
-}
-
-/** The delay after a stream's consecutive failures, with jitter so that processes do not return together. */
-export function reconnectDelayMs(failures: number): number {
-  return (Math.min(RECONNECT_MS_MIN * 2 ** (failures - 1), RECONNECT_MS_MAX) * (1 + Math.random())) / 2;
 }
 
 function toJson(body: object): string {

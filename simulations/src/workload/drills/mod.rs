@@ -9,6 +9,7 @@ mod lone_fault;
 mod lost_writes;
 mod operator;
 mod overload;
+mod refused_approvals;
 mod retry_storm;
 mod strangers;
 
@@ -47,6 +48,8 @@ pub enum Drill {
     Budgets,
     /// A node gets more calls of every priority than it can serve.
     Overload,
+    /// Approvals fail until a webhook announces the fault. It needs `events` and the latest cluster version.
+    RefusedApprovals,
     /// At the end of the run, an older disk is restored, a handoff loses its quorum or a migration its destination.
     LoneFault,
     /// At the end of the run, a disaster recovery loses the latest writes.
@@ -59,6 +62,11 @@ impl Drill {
         matches!(self, Self::LoneFault | Self::LostWrites)
     }
 
+    /// The simulated time that the drill may add to the final checks.
+    pub fn recovery_time(self) -> Duration {
+        if self == Self::RefusedApprovals { refused_approvals::END_TIMEOUT } else { Duration::ZERO }
+    }
+
     /// The names of the history steps that this drill records.
     pub fn milestones(self) -> Vec<&'static str> {
         match self {
@@ -66,6 +74,7 @@ impl Drill {
             Self::BadPolicy => [&bad_policy::MILESTONES[..], &operator::MILESTONES[..]].concat(),
             Self::PolicyChanges => operator::MILESTONES.to_vec(),
             Self::Budgets => budgets::MILESTONES.to_vec(),
+            Self::RefusedApprovals => refused_approvals::MILESTONES.to_vec(),
             Self::Overload => overload::MILESTONES.to_vec(),
             Self::LoneFault | Self::LostWrites => Vec::new(),
         }
@@ -84,6 +93,7 @@ async fn play(clients: &Arc<Clients>, spec: &WorkloadSpec, drill: Drill) {
             Drill::BadPolicy => Box::pin(bad_policy::run(clients, spec)).await,
             Drill::PolicyChanges => Box::pin(operator::run(clients, spec)).await,
             Drill::Budgets => Box::pin(budgets::run(clients, spec)).await,
+            Drill::RefusedApprovals => Box::pin(refused_approvals::run(clients)).await,
             Drill::Overload => Box::pin(overload::run(clients, spec)).await,
             Drill::LoneFault | Drill::LostWrites => Ok(()),
         }
@@ -110,6 +120,7 @@ pub async fn check_recovery(clients: &Arc<Clients>, spec: &WorkloadSpec) {
         let result = match drill {
             Drill::RetryStorm => Box::pin(retry_storm::check_recovery(clients)).await,
             Drill::BadPolicy => Box::pin(bad_policy::check_recovery(clients)).await,
+            Drill::RefusedApprovals => Box::pin(refused_approvals::check_recovery(clients)).await,
             Drill::PolicyChanges | Drill::Budgets | Drill::Overload | Drill::LoneFault | Drill::LostWrites => Ok(()),
         };
         result.unwrap_or_else(|problem| fail(clients, problem));

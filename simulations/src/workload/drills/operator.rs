@@ -1,4 +1,4 @@
-//! An operator who rolls out harmless policies, halts and rolls them back, and opens incidents.
+//! An operator who rolls out harmless policies, halts and rolls them back, and opens and updates incidents.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -136,6 +136,12 @@ impl<'a> Operator<'a> {
         }
         if rate < CROWDED_RATE_MAX && overload::exceed_incident_rate(clients, home, rate).await? {
             reach(clients, THROTTLED);
+        }
+        // The first request is sent again, as after a lost reply.
+        let first = request_id(&clients.env);
+        for request in [first, request_id(&clients.env), first] {
+            let update = async |caller: RecordingClient<'_>| caller.update_incident(id, request).await;
+            self.call("an update to be posted", update).await.map_err(refused)?;
         }
         self.pause(BAKE_MS..3 * BAKE_MS).await;
         let request = request_id(&clients.env);

@@ -14,7 +14,7 @@ pub(super) const MISSING: &str = "event_missing";
 const DIFFERS: &str = "event_differs";
 const ORDER: &str = "event_order";
 pub(super) const GAP: &str = "event_gap";
-pub const RULES: [&str; 4] = [MISSING, DIFFERS, ORDER, GAP];
+pub const RULES: [&str; 5] = [MISSING, DIFFERS, ORDER, GAP, super::faults::RULE];
 
 /// Counts a case of a rule, and says whether it is excused. Returns whether the case must be judged.
 type Judge<'a> = &'a dyn Fn(&str, bool) -> bool;

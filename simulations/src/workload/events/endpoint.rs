@@ -13,6 +13,7 @@ use rand::RngExt as _;
 use rand::rngs::StdRng;
 use tokio::time::sleep;
 
+use super::faults::fault_of;
 use crate::workload::clients::Clients;
 use crate::workload::run_state::{Phase, Rollout, RunState};
 use crate::workload::spec::WorkloadSpec;
@@ -68,7 +69,10 @@ impl SimEndpoint {
         } else if inbox.refused.contains(&key) {
             fail(FailureKind::Refused, "HTTP 422")
         } else {
-            inbox.receive(event, now_us);
+            match fault_of(&event) {
+                Some(fault) => self.run_state.events.faults.lock().receive(&fault.id, &event),
+                None => inbox.receive(event, now_us),
+            }
             match draw {
                 ..SILENT_RATIO if has_faults => None,
                 ..BROKEN_RATIO if has_faults => fail(FailureKind::Unavailable, "the connection broke"),
@@ -83,6 +87,10 @@ impl SimEndpoint {
 impl WebhookEndpoint for SimEndpoint {
     fn name(&self) -> &str {
         NAME
+    }
+
+    fn wants(&self, _: &str) -> bool {
+        true
     }
 
     fn deliver(&self, event: Event) -> BoxFuture<'_, Result<(), String>> {

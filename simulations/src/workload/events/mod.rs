@@ -11,6 +11,7 @@
 mod checker;
 mod content;
 mod endpoint;
+mod faults;
 mod inbox;
 mod ledger;
 mod stream;
@@ -22,6 +23,7 @@ use tokio::time::{Instant, sleep};
 
 pub use self::checker::RULES;
 pub use self::endpoint::SimEndpoint;
+pub use self::faults::FaultInbox;
 use self::inbox::Inbox;
 pub use self::ledger::Ledger;
 use super::clients::Clients;
@@ -39,6 +41,7 @@ pub struct Events {
     pub ledger: Mutex<Ledger>,
     stream: Mutex<Inbox>,
     webhook: Mutex<Inbox>,
+    pub faults: Mutex<FaultInbox>,
 }
 
 impl Events {
@@ -47,7 +50,10 @@ impl Events {
         let ledger = self.ledger.lock();
         let stream = self.stream.lock();
         let webhook = self.webhook.lock();
-        let found = checker::check(&ledger, &stream, &webhook, &|rule, is_excused| run_state.judges(rule, is_excused));
+        let mut found =
+            checker::check(&ledger, &stream, &webhook, &|rule, is_excused| run_state.judges(rule, is_excused));
+        let of_faults = self.faults.lock().check(|is_excused| run_state.judges(faults::RULE, is_excused));
+        found.extend(of_faults.map(|text| (faults::RULE, text)));
         found.into_iter().for_each(|(rule, text)| run_state.report_violation(Violation::new(rule, text)));
     }
 }
@@ -67,7 +73,7 @@ pub async fn await_delivery(clients: &Clients, spec: &WorkloadSpec) {
         return;
     }
     let run_state = &clients.run_state;
-    let Events { ledger, stream, webhook } = &run_state.events;
+    let Events { ledger, stream, webhook, .. } = &run_state.events;
     let count = ledger.lock().batches.len();
     let await_events = async |name: &str, inbox: &Mutex<Inbox>, skips_refused| {
         let missing = || checker::first_missing(&ledger.lock(), count, &inbox.lock(), skips_refused);

@@ -67,4 +67,7 @@ pub enum RolloutAction {
 pub struct IncidentStatus {
     pub id: u64,
     pub is_open: bool,
+    /// The number of its updates. A workload must post no more than an incident keeps.
+    #[serde(default)]
+    pub updates: usize,
 }

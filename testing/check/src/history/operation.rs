@@ -221,6 +221,10 @@ pub enum Operation {
     OpenIncident {
         request: String,
     },
+    UpdateIncident {
+        incident: u64,
+        request: String,
+    },
     CloseIncident {
         incident: u64,
         request: String,
@@ -287,6 +291,7 @@ impl Operation {
             Self::StartRollout { .. } => "start_rollout",
             Self::ChangeRollout { .. } => "change_rollout",
             Self::OpenIncident { .. } => "open_incident",
+            Self::UpdateIncident { .. } => "update_incident",
             Self::CloseIncident { .. } => "close_incident",
             Self::Delete { .. } => "delete",
         }
@@ -331,6 +336,7 @@ impl Operation {
             | Self::StartRollout { .. }
             | Self::ChangeRollout { .. }
             | Self::OpenIncident { .. }
+            | Self::UpdateIncident { .. }
             | Self::CloseIncident { .. }
             | Self::Revocations => None,
         }

@@ -101,7 +101,8 @@ impl HistoryBuilder {
 
     /// Records a node's view with incident 1 and no rollout.
     pub(crate) fn incident(&mut self, node: &str, revision: u64, is_open: bool) {
-        let state = LinkingState { incidents: vec![IncidentStatus { id: 1, is_open }], ..LinkingState::default() };
+        let state =
+            LinkingState { incidents: vec![IncidentStatus { id: 1, is_open, updates: 0 }], ..LinkingState::default() };
         self.note(Note::Linking { node: node.into(), revision, state });
     }
 

@@ -42,7 +42,7 @@ commands! {
     }
     Handoff(step in Command::Handoff { step, .. }): HandoffStep { Begin Skip Fail }
     Linking(step in Command::Registry(RegistryStep::Linking(step))): LinkingStep {
-        Start Change Advance Abort OpenIncident CloseIncident
+        Start Change Advance Abort OpenIncident UpdateIncident CloseIncident
     }
     Move(step in Command::Move(step)): MoveStep {
         Stage Fence Abort Commit Activate Release DiscardStaged RevokeStatusIndexes

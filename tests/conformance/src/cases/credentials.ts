@@ -14,6 +14,7 @@ import { accepted, refused } from './wire.js';
 
 /** The first deadline of a call that cannot succeed. It doubles until the call has met the fault. */
 const SHORT_TIMEOUT_MS = 300;
+const RENEWALS_PER_MINUTE = 3;
 const { getCluster } = Account.method;
 const { getNonce } = Nonces.method;
 const { listSessions, renewToken, unlinkOthers } = Session.method;
@@ -80,6 +81,28 @@ function tooLarge(status: number): Case {
 export const CREDENTIAL_CASES: Case[] = [
   ...Object.entries(FAILURES).map(([name, response]) => keptAfter(name, response)),
   ...[413, 431].map(tooLarge),
+  {
+    name: 'credentials/lasting-refusal-causes-no-renewal-storm',
+    rule: RULES.backoff,
+    async run(scene) {
+      const { client, proxy } = scene;
+      const session = await scene.signIn();
+      await client.ok('list', {});
+      const issued = () => proxy.attempts(renewToken).filter(({ real }) => isSuccess(real)).length;
+      const before = issued();
+      const startMs = performance.now();
+      for (const credential of ['dpop', 'token']) {
+        const response = refusal(CODE.denied, 'PROOF_INVALID', { metadata: { credential } });
+        proxy.fault = async ({ method }, forward) => (method === listSessions.name ? response : forward());
+        for (let call = 0; call < 2 * RENEWALS_PER_MINUTE; call++) await failOnce(scene, 'list', listSessions.name);
+      }
+      const renewals = issued() - before;
+      // A busy machine only raises the allowance.
+      const allowed = RENEWALS_PER_MINUTE * Math.ceil((performance.now() - startMs) / 60_000);
+      check(renewals <= allowed, `the client renewed its token ${renewals} times, although no new one helped`);
+      await checkKept(scene, session);
+    },
+  },
   {
     name: 'credentials/kept-while-account-is-locked',
     rule: RULES.credentials,

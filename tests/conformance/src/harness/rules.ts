@@ -19,6 +19,7 @@ export const RULES = {
   retry: encoding('request-ids', 'Retry with the same request id after no details, RetryInfo or NONCE_STALE.'),
   tooLarge: encoding('request-ids', 'Do not repeat a request after the HTTP status 413 or 431.'),
   retryDelay: encoding('request-ids', 'Wait at least the delay in RetryInfo.'),
+  backoff: encoding('backoff', 'While new tokens do not help, renew at most three times in a minute.'),
   newId: encoding('request-ids', 'Each call has a request id of its own.'),
   approval: encoding('approval', 'An approval signs the canonical bytes of its eleven fields.'),
   approvedKey: encoding('approval', "An approval signs the companion's key as read from the QR code."),

@@ -52,6 +52,7 @@ fn the_documented_example_gives_the_documented_output() {
         "incidents": [],
         "is_partial": false,
         "device": "companion",
+        "steps": [],
     });
     assert_eq!(json_output(&diagnose_offline(&snapshot, &report, "json")), expected);
 
@@ -102,11 +103,15 @@ async fn a_saved_snapshot_gives_the_same_diagnosis_as_the_cluster() {
             snapshot["segments"].as_array().unwrap().iter().map(|segment| segment[key].as_u64().unwrap()).sum()
         };
         assert_eq!((total("opened"), total("linked"), &snapshot["window_seconds"]), (31, 30, &json!(600)));
+        assert_eq!((&snapshot["success"]["linking"]["share"], &snapshot["faults"]), (&json!(1.0), &json!([])));
         let report = json!({"error": "NETWORK", "region": REGIONS[0], "platform": "web", "app_version": "1.0"});
         let replayed = diagnose_offline(snapshot.to_string(), report.to_string(), "json");
         assert!(replayed.stderr.is_empty(), "{replayed:?}");
         let replayed = json_output(&replayed);
         assert_eq!(replayed["cause"], "LOCAL_NETWORK", "{replayed}");
+        let text =
+            String::from_utf8(diagnose_offline(snapshot.to_string(), report.to_string(), "table").stdout).unwrap();
+        assert!(text.contains("Safe steps for the user, in order:\n 1. "), "{text}");
         let file = cluster.root().join("report.json");
         std::fs::write(&file, report.to_string()).unwrap();
         wait_for("the cluster's diagnosis", async || {
@@ -125,7 +130,7 @@ async fn a_saved_snapshot_gives_the_same_diagnosis_as_the_cluster() {
         })
         .await;
         assert!(text.contains("31 opened, 30 scanned, 30 approved, 30 linked"), "{text}");
-        assert!(text.contains("100.0 %") && text.contains("p99") && !text.contains('\u{1b}'), "{text}");
+        assert!(text.contains("100%") && text.contains("p99") && !text.contains('\u{1b}'), "{text}");
     })
     .await;
 }

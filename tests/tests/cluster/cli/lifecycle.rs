@@ -113,7 +113,7 @@ fn refusals_name_the_next_command(shell: &Shell) {
     shell.prints(&unlink, 3, &["CALLER_NOT_ALLOWED", "kindred phone sign-out"]);
     shell.prints("phone --keys desk.json sign-out", 3, &["CALLER_NOT_ALLOWED", "kindred phone unlink"]);
     shell.prints("phone --keys second.json register ann", 3, &["ACCOUNT_EXISTS", "kindred phone recover"]);
-    shell.prints("phone --keys first.json recover ann", 2, &["already holds session", "kindred phone sign-out"]);
+    shell.prints("phone --keys first.json recover ann", 2, &["already holds session", "use a new key file"]);
     shell.prints("phone --keys first.json approve-recovery 123456", 3, &["no pending recovery", "phone recover"]);
     shell.prints("phone --keys first.json approve-recovery 12345", 2, &["six digits"]);
 

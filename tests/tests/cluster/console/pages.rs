@@ -46,7 +46,7 @@ async fn lookups_follow_a_pairing_and_show_users_text_as_text() {
         let account = format!("/account?id={}", encode(HOSTILE));
         let why = "Unlinked from the primary device";
         assert_inert(&console.wait_shows(&account, &[why, ESCAPED, "The digest chain is verified"]).await);
-        assert_inert(&console.wait_shows("/health", &[why, "Failure reasons"]).await);
+        assert_inert(&console.wait_shows("/health", &[why, "Users who succeeded"]).await);
         let new_phone = users.new_device();
         let info = device_info("phone");
         client.start_recovery(&new_phone, &phone.account, &info, false, users.request_id()).await.unwrap();
@@ -59,6 +59,8 @@ async fn lookups_follow_a_pairing_and_show_users_text_as_text() {
         for page in ["/", "/health", "/rollouts", "/incidents"] {
             assert_inert(&console.wait_shows(page, &["&#60;img src=x&#62;"]).await);
         }
+        ctl(&cluster, &["incident", "update", "--message", "<img src=y>"]).await.unwrap().unwrap();
+        assert_inert(&console.wait_shows("/incidents", &["&#60;img src=y&#62;"]).await);
 
         for (target, status, expected) in [
             (format!("/ticket?id={}", encode(HOSTILE)), 400, "32 hex digits"),

@@ -170,9 +170,13 @@ async fn incident_asks_for_confirmation_on_the_command_line() {
             assert!(refusal.contains("(Störung)") && refusal.contains("--confirm-incident 1"), "{refusal}");
             expect(0, &format!("{line} --confirm-incident 1"));
         }
+        expect(0, "ctl incident update --message Besser");
         expect(0, "ctl incident close --note fixed");
+        assert!(expect(3, "ctl incident update 1 --message late").contains("incident 1 is closed"));
+        assert!(expect(0, "ctl incident list").contains(": Besser"));
         expect(0, "phone --keys fourth.json unlink-others");
         let listed: Value = serde_json::from_str(&expect(0, "ctl incident list --output json")).unwrap();
+        assert_eq!(listed["incidents"][0]["updates"][0]["note"], "Besser");
         let closed = &listed["incidents"][0]["closed"];
         assert!(closed["note"] == "fixed" && closed["operator"].is_string(), "{listed}");
         dev.stop().await.unwrap();

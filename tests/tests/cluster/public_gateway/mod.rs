@@ -3,12 +3,14 @@
 pub mod browser;
 mod context;
 mod failover;
+mod health;
 mod http_rules;
 mod lan;
 mod links;
 mod nonces;
 mod outages;
 mod ownership;
+mod probe;
 mod reads;
 pub mod site;
 mod watches;

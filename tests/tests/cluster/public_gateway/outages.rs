@@ -36,7 +36,7 @@ fn without_retries(browser: &Browser) -> Client {
 async fn the_status_is_public_and_stays_true_when_the_cluster_is_gone() {
     run_test(async {
         let mut site = Site::start().await;
-        let gateway = site.gateway("--open-registration").await;
+        let gateway = site.gateway("--open-registration --status-page").await;
         let (code, page) = status_page(&gateway).await;
         assert_eq!((code, &page["condition"], &page["incidents"]), (200, &json!("unknown"), &json!([])), "{page}");
 
@@ -64,8 +64,11 @@ async fn the_status_is_public_and_stays_true_when_the_cluster_is_gone() {
         assert!(head.starts_with("HTTP/1.1 405"), "{head}");
         let narrowed = site.gateway("--open-registration --allow-method Pairing").await;
         assert_eq!(get(&narrowed.address, "/status").await.unwrap().0, 404);
+        assert_eq!(get(&narrowed.address, "/status.html").await.unwrap().0, 404);
 
         site.node.kill();
+        let (code, html) = get(&gateway.address, "/status.html").await.unwrap();
+        assert!(code == 200 && html.contains("The service cannot be reached"), "{html}");
         let (code, page) = status_page(&gateway).await;
         assert_eq!((code, &page["condition"]), (503, &json!("unreachable")), "{page}");
     })

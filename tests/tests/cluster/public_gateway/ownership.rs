@@ -22,30 +22,30 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use super::browser::{Browser, refusal};
 use super::site::{Site, addresses};
 
-const PROVIDER: &str = "--jwt-issuer https://login.example --jwt-audience ios,kindred";
+pub(super) const PROVIDER: &str = "--jwt-issuer https://login.example --jwt-audience ios,kindred";
 const INVALID: &str = "PROOF_INVALID owner_token";
 
-struct SigningKey {
+pub(super) struct SigningKey {
     header: Header,
     key: EncodingKey,
 }
 
 impl SigningKey {
-    fn new(id: &str) -> Self {
+    pub(super) fn new(id: &str) -> Self {
         let key = EncodingKey::from_ec_der(&rcgen::KeyPair::generate().unwrap().serialize_der());
         let mut header = Header::new(Algorithm::ES256);
         header.kid = Some(id.to_owned());
         Self { header, key }
     }
 
-    fn jwks(&self) -> String {
+    pub(super) fn jwks(&self) -> String {
         let mut jwk = Jwk::from_encoding_key(&self.key, self.header.alg).unwrap();
         jwk.common.key_id.clone_from(&self.header.kid);
         json!({ "keys": [jwk] }).to_string()
     }
 
     /// A valid JWT for `ann`, after `changes` have replaced claims or, with `null`, removed them.
-    fn jwt(&self, changes: Value) -> String {
+    pub(super) fn jwt(&self, changes: Value) -> String {
         let now = get_current_timestamp();
         let claims =
             json!({ "iss": "https://login.example", "aud": "kindred", "sub": "ann", "iat": now, "exp": now + 600 });

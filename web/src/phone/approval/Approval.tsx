@@ -8,7 +8,7 @@ import { displayName } from '../../ui/text';
 import { forOwner } from '../advice';
 import { useHasLink } from '../scan/incomingLink';
 import type { Scan } from '../scan/Scanner';
-import { Requester, Warning } from './Requester';
+import { IncidentWarning, Requester, Warning } from './Requester';
 import { assess } from './risk';
 
 interface Props extends Scan {
@@ -28,6 +28,7 @@ export function Approval({ request, isFromLink, wasQueued, devices, onDone }: Pr
   const hasLink = useHasLink();
   const risk = assess(request.context, location.origin);
   const isDanger = risk.level === 'danger';
+  const needsConfirmation = isDanger || wasQueued || request.duringIncident;
   const decision = useRef<HTMLDivElement>(null);
   useEffect(() => {
     if (action.problem) decision.current?.scrollIntoView({ block: 'nearest' });
@@ -62,6 +63,7 @@ export function Approval({ request, isFromLink, wasQueued, devices, onDone }: Pr
       <Heading>Link this device?</Heading>
       <div role="status">{hasLink && <p class="notice">Another link is waiting. Answer this request first.</p>}</div>
       <Warning risk={risk} />
+      {request.duringIncident && <IncidentWarning />}
       <p>
         <strong>
           {isFromLink
@@ -94,7 +96,7 @@ export function Approval({ request, isFromLink, wasQueued, devices, onDone }: Pr
           <Button
             kind={isDanger ? 'quiet' : undefined}
             busy={action.busy && choice === 'approve'}
-            onClick={() => (isDanger || wasQueued ? setConfirming(true) : decide('approve'))}
+            onClick={() => (needsConfirmation ? setConfirming(true) : decide('approve'))}
           >
             {isDanger ? 'Approve anyway' : 'Approve'}
           </Button>

@@ -35,6 +35,18 @@ export function Warning({ risk: { level, mismatches } }: { risk: Risk }) {
   );
 }
 
+export function IncidentWarning() {
+  return (
+    <div class="notice mismatch danger" role="alert">
+      <Icon name="alert" />
+      <div>
+        <strong>Beware of fake codes during this incident</strong>
+        <p>Scammers offer codes that “restore” or “verify” an account. Support never asks you to scan one.</p>
+      </div>
+    </div>
+  );
+}
+
 export function Requester({ request, risk }: { request: ScannedRequest; risk: Risk }) {
   const { device, context, expiresAt } = request;
   const flag = (...kinds: Mismatch[]) => kinds.some((kind) => risk.mismatches.includes(kind));

@@ -3,12 +3,14 @@
 use std::collections::BTreeSet;
 
 use kindred_core::cluster::settings::{CHANGEABLE, FIXED};
+use kindred_health::faults::{Fault, FaultState, Severity, open_worst_first};
 use kindred_health::outcome::Outcome;
-use kindred_health::snapshot::Anomaly;
+use kindred_health::snapshot::{Anomaly, Snapshot};
 use kindred_wire::pb::admin::v1::{NodeStanding, NodeState, ShardStanding, Survival};
 
 use super::Level::{Degraded, Healthy, Unhealthy};
-use super::{FORMING, Facts, Finding, Level, Linking, is_caught_up};
+use super::{FORMING, Facts, Finding, Level, Linking, USERS_AFFECTED, is_caught_up};
+use crate::output::timestamp;
 use crate::topology::balance::{Balance, assigned, copying_to};
 use crate::topology::tolerance::Tolerance;
 use crate::topology::{has_leader, named, pending_change, progress};
@@ -64,8 +66,8 @@ fn rebalancing(facts: &Facts<'_>) -> Option<Finding> {
 }
 
 impl Finding {
-    fn new(kind: &'static str, level: Level, message: String, next_step: &'static str) -> Self {
-        Self { kind, level, message, next_step, nodes: Vec::new(), shards: Vec::new() }
+    pub(super) fn new(kind: &'static str, level: Level, message: String, next_step: &str) -> Self {
+        Self { kind, level, message, next_step: next_step.to_owned(), nodes: Vec::new(), shards: Vec::new() }
     }
 }
 
@@ -290,12 +292,35 @@ fn linking_notices(linking: &Linking) -> Vec<Finding> {
     incident.into_iter().chain(halted).collect()
 }
 
-pub(super) fn anomaly(anomaly: &Anomaly) -> Finding {
+/// The open faults, worst first, and any [`unrecorded_anomalies`].
+pub(super) fn users(snapshot: &Snapshot) -> Vec<Finding> {
+    let faults = open_worst_first(&snapshot.faults).into_iter().map(fault);
+    unrecorded_anomalies(snapshot).map(anomaly).chain(faults).collect()
+}
+
+/// The anomalies that affect users while no fault says so. A record opens a few seconds after its anomaly, and earlier
+/// releases have neither records nor severities.
+fn unrecorded_anomalies(snapshot: &Snapshot) -> impl Iterator<Item = &Anomaly> {
+    let is_recorded = snapshot.faults.iter().any(|fault| fault.is_open() && fault.severity != Severity::Notice);
+    snapshot
+        .anomalies
+        .iter()
+        .filter(move |it| !is_recorded && (it.severity != Severity::Notice || !snapshot.counts_steps))
+}
+
+fn fault(fault: &Fault) -> Finding {
+    let kind = if fault.severity == Severity::Notice { "fault_open" } else { USERS_AFFECTED };
+    let state = if fault.state == FaultState::Recovering { "; recovering" } else { "" };
+    let message = format!("{} (since {}{state}).", fault.cause, timestamp(fault.started_ms));
+    Finding::new(kind, Healthy, message, &fault.next_step)
+}
+
+fn anomaly(anomaly: &Anomaly) -> Finding {
     let next_step = match anomaly.outcome {
         Outcome::SignedOut => "`kindred ctl sign-outs` lists the accounts. See docs/how-to/incidents-and-rollouts.md.",
         _ => "`kindred ctl health` shows the groups. See docs/how-to/incidents-and-rollouts.md.",
     };
-    Finding::new("users_affected", Healthy, anomaly.to_string(), next_step)
+    Finding::new(USERS_AFFECTED, Healthy, anomaly.to_string(), next_step)
 }
 
 pub(super) fn unread_anomalies(cause: &str) -> Finding {

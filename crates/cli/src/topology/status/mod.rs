@@ -1,22 +1,27 @@
 //! Judges a cluster's health for `kindred ctl status`. `findings` has the rules and `screen` the text.
 
 mod findings;
+pub mod gateways;
 mod screen;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kindred_core::cluster::membership::VOTER_LAG_MAX;
 use kindred_core::cluster::version::ClusterVersion;
-use kindred_health::snapshot::Anomaly;
+use kindred_health::faults::{Fault, open_worst_first};
+use kindred_health::snapshot::{Anomaly, Snapshot};
 use kindred_wire::pb::admin::v1 as pb;
+use kindred_wire::pb::status::v1::ListGatewaysReply;
 use serde::Serialize;
 
+use self::gateways::Gateway;
 pub use self::screen::{SCREEN_COLUMNS_MAX, SCREEN_LINES_MAX};
 use super::balance::Balance;
 use super::{Tolerance, has_leader, node_state, transfer_json, voters_required};
 
 /// The kind of [`Finding`] for a cluster that has yet to record a member or its version.
 pub(crate) const FORMING: &str = "forming";
+const USERS_AFFECTED: &str = "users_affected";
 
 /// From best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -47,7 +52,7 @@ pub struct Finding {
     /// The best level that the cluster can have with this finding. A notice has [`Level::Healthy`].
     pub level: Level,
     pub message: String,
-    pub next_step: &'static str,
+    pub next_step: String,
     pub nodes: Vec<String>,
     pub shards: Vec<u32>,
 }
@@ -72,6 +77,9 @@ pub struct Report {
     linking: Option<Linking>,
     /// `None` if they could not be read.
     anomalies: Option<Vec<Anomaly>>,
+    /// The open ones, worst first.
+    faults: Option<Vec<Fault>>,
+    gateways: Option<Vec<Gateway>>,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -88,6 +96,7 @@ struct Node {
     version: Option<String>,
     commit: Option<String>,
     supported_version: Option<u32>,
+    clock_offset_ms: Option<i64>,
 }
 
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -179,17 +188,31 @@ impl Report {
             },
             linking,
             anomalies: None,
+            faults: None,
+            gateways: None,
         }
     }
 
     /// Adds what users experience, or why that could not be read. Either is a notice, because a rolling restart must
     /// not wait for a broken app to be fixed.
-    pub fn with_anomalies(mut self, anomalies: Result<Vec<Anomaly>, String>) -> Self {
-        match &anomalies {
-            Ok(anomalies) => drop(self.notices.splice(..0, anomalies.iter().map(findings::anomaly))),
-            Err(cause) => self.notices.push(findings::unread_anomalies(cause)),
+    pub fn with_health(mut self, snapshot: Result<Snapshot, String>) -> Self {
+        match snapshot {
+            Ok(snapshot) => {
+                self.notices.splice(..0, findings::users(&snapshot));
+                self.faults = Some(open_worst_first(&snapshot.faults).into_iter().cloned().collect());
+                self.anomalies = Some(snapshot.anomalies);
+            }
+            Err(cause) => self.notices.push(findings::unread_anomalies(&cause)),
         }
-        Self { anomalies: anomalies.ok(), ..self }
+        self
+    }
+
+    pub fn with_gateways(mut self, list: &ListGatewaysReply) -> Self {
+        self.notices.splice(..0, gateways::findings(list));
+        for node in &mut self.nodes {
+            node.clock_offset_ms = list.node_clock_offsets_ms.get(&node.name).copied();
+        }
+        Self { gateways: Some(Gateway::all(list)), ..self }
     }
 }
 
@@ -243,6 +266,7 @@ impl Node {
             version: details.map(|details| details.version.clone()),
             commit: details.map(|details| details.commit.clone()).filter(|commit| !commit.is_empty()),
             supported_version: details.map(|details| details.supported_version),
+            clock_offset_ms: None,
         }
     }
 
@@ -284,10 +308,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn faults_lead_with_their_whole_next_step_and_hide_no_problem() {
+        let mut fault = Fault::default();
+        fault.severity = kindred_health::faults::Severity::Warning;
+        fault.cause = "Scanning fails".into();
+        fault.next_step = format!("{}Then roll back.", "Look closely. ".repeat(18));
+        let snapshot = Snapshot { faults: vec![fault; 9], ..Snapshot::default() };
+        let text = Report::new(&Default::default(), None, None).with_health(Ok(snapshot)).to_string();
+        assert!(text.starts_with("The cluster is unhealthy, and users are affected.\n\nnotice     Scanning"), "{text}");
+        assert!(text.contains("Then roll back.") && text.contains("reports no members"), "{text}");
+    }
+
+    #[test]
     fn unread_anomalies_are_not_reported_as_none() {
-        let report = |anomalies| Report::new(&Default::default(), None, None).with_anomalies(anomalies);
+        let report = |snapshot| Report::new(&Default::default(), None, None).with_health(snapshot);
         let unread = report(Err("no node answered".into()));
-        let none = report(Ok(Vec::new()));
+        let none = report(Ok(Snapshot::default()));
         assert!(unread.to_string().contains("Pairing health could not be read"), "{unread}");
         assert_eq!((unread.notices.len(), unread.status), (none.notices.len() + 1, none.status));
         assert_eq!([unread.anomalies, none.anomalies], [None, Some(Vec::new())]);

@@ -3,48 +3,83 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write as _};
 
-use super::{Finding, Level, Linking, Node, Report, ShardCounts};
-use crate::output::{fields, lines, table};
+use super::gateways::{Gateway, IN_STEP_MS, clock_offset};
+use super::{Finding, Level, Linking, Node, Report, ShardCounts, USERS_AFFECTED};
+use crate::output::{fields, lines, table, thousands, timestamp};
 use crate::records::escaped;
 use crate::topology::{count, named, size};
 
-pub const SCREEN_LINES_MAX: usize = 32;
+pub const SCREEN_LINES_MAX: usize = CLUSTER_LINES_MAX + TABLE_HEAD_LINES + GATEWAYS_MAX + 1;
 pub const SCREEN_COLUMNS_MAX: usize = 120;
-const FINDINGS_MAX: usize = 5;
-/// The node table's header, its rule, and the empty line above.
+/// Everything above the table of gateways.
+const CLUSTER_LINES_MAX: usize = 34;
+const GATEWAYS_MAX: usize = 6;
+const FINDINGS_LINES_MAX: usize = 14;
+/// The faults that precede the cluster's problems. They leave room for the worst of those.
+const LEADING_FAULTS_MAX: usize = 2;
+const LABEL_COLUMNS: usize = 11;
+/// A table's header, its rule, and the empty line above.
 const TABLE_HEAD_LINES: usize = 3;
 const GONE: &str = "gone";
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let users = match self.status {
-            _ if self.anomalies.as_ref().is_none_or(Vec::is_empty) => "",
+            _ if self.notices.iter().all(|notice| notice.kind != USERS_AFFECTED) => "",
             Level::Healthy => ", but users are affected",
             _ => ", and users are affected",
         };
         let mut text = format!("The cluster is {}{users}.\n", self.status);
-        let findings: Vec<_> = self.problems.iter().chain(&self.notices).collect();
-        if !findings.is_empty() {
-            text.push('\n');
-        }
-        for Finding { level, message, next_step, .. } in findings.iter().take(FINDINGS_MAX) {
-            let label = if *level == Level::Healthy { "notice".to_owned() } else { level.to_string() };
-            writeln!(text, "{label:9}  {}\n{:9}  {next_step}", escaped(message), "")?;
-        }
-        if findings.len() > FINDINGS_MAX {
-            writeln!(text, "and {} more; --output json lists all", findings.len() - FINDINGS_MAX)?;
-        }
+        self.write_findings(&mut text)?;
         if !self.nodes.is_empty() {
             let rows: Vec<_> = self.summary().into_iter().map(|(name, value)| (name, escaped(&value))).collect();
             write!(text, "\n{}", fields(&rows))?;
-            let lines_left = SCREEN_LINES_MAX.saturating_sub(text.lines().count() + TABLE_HEAD_LINES);
+            let lines_left = CLUSTER_LINES_MAX.saturating_sub(text.lines().count() + TABLE_HEAD_LINES);
             write!(text, "\n{}", self.node_table(lines_left))?;
+        }
+        if let Some(gateways) = self.gateways.as_deref().filter(|all| !all.is_empty()) {
+            write!(text, "\n{}", gateway_table(gateways))?;
         }
         text.lines().try_for_each(|line| writeln!(f, "{}", cut(line, SCREEN_COLUMNS_MAX)))
     }
 }
 
 impl Report {
+    fn write_findings(&self, text: &mut String) -> fmt::Result {
+        let leading = self.notices.iter().take(LEADING_FAULTS_MAX).take_while(|it| it.kind == USERS_AFFECTED).count();
+        let (faults, notices) = self.notices.split_at(leading);
+        let findings: Vec<_> = faults.iter().chain(&self.problems).chain(notices).collect();
+        if !findings.is_empty() {
+            text.push('\n');
+        }
+        let mut written = 0;
+        for (index, Finding { level, message, next_step, .. }) in findings.iter().enumerate() {
+            let lines = [wrap(&escaped(message), 2), wrap(&escaped(next_step), 3)].concat();
+            written += lines.len();
+            if written > FINDINGS_LINES_MAX {
+                return writeln!(text, "and {} more; --output json lists all", findings.len() - index);
+            }
+            let mut label = if *level == Level::Healthy { "notice".to_owned() } else { level.to_string() };
+            for line in lines {
+                writeln!(text, "{:LABEL_COLUMNS$}{line}", std::mem::take(&mut label))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn clocks(&self) -> String {
+        let offsets = self.nodes.iter().filter_map(|node| Some((&node.name, node.clock_offset_ms?)));
+        let mut offsets: Vec<_> = offsets.collect();
+        offsets.sort_by_key(|(_, ms)| std::cmp::Reverse(ms.unsigned_abs()));
+        let mut parts: Vec<_> = offsets
+            .iter()
+            .filter(|(_, ms)| ms.unsigned_abs() >= IN_STEP_MS)
+            .map(|(node, ms)| format!("{node} is {}", clock_offset(*ms)))
+            .collect();
+        parts.push(format!("in step on {}", count(offsets.len() - parts.len(), "node")));
+        if offsets.is_empty() { "not reported".to_owned() } else { parts.join(", ") }
+    }
+
     fn members(&self) -> impl Iterator<Item = &Node> {
         self.nodes.iter().filter(|node| node.state != GONE)
     }
@@ -73,9 +108,11 @@ impl Report {
         rows.extend([
             ("tolerance", tolerance.unwrap_or_default()),
             ("settings", settings),
+            ("clocks", self.clocks()),
             ("upgrade", format!("cluster version {}, {finalized}", self.upgrade.cluster_version)),
             ("rollout", linking(rollout)),
             ("incidents", linking(incidents)),
+            ("gateways", self.gateways.as_deref().map_or("not reported".into(), gateway_counts)),
         ]);
         rows
     }
@@ -141,6 +178,50 @@ impl Report {
             more => format!("{} and {more} more; `kindred ctl node list` shows all\n", lines(&rows)),
         }
     }
+}
+
+fn gateway_counts(gateways: &[Gateway]) -> String {
+    let mut states = BTreeMap::<&str, usize>::new();
+    gateways.iter().for_each(|gateway| *states.entry(gateway.state).or_default() += 1);
+    let counts: Vec<_> = states.into_iter().map(|(state, count)| format!("{count} {state}")).collect();
+    if counts.is_empty() { "none has reported".to_owned() } else { counts.join(", ") }
+}
+
+fn gateway_table(gateways: &[Gateway]) -> String {
+    let mut rows = table(&["gateway", "state", "version", ">connections", "expiry", "refusing"]);
+    for gateway in gateways.iter().take(GATEWAYS_MAX) {
+        let expiry = timestamp(gateway.first_expiry().map_or(0, |certificate| certificate.expires_ms));
+        let refusals = gateway
+            .recent_refusals()
+            .map(|it| format!("{} {} {}", thousands(it.count), it.short_reason(), it.latest).trim_end().to_owned());
+        let refusals = Vec::from_iter(refusals).join(", ");
+        rows.add_row([
+            cut_middle(&escaped(&gateway.name), 24),
+            gateway.state.to_owned(),
+            cut_middle(&escaped(&gateway.release), 21),
+            if gateway.is_live() { thousands(gateway.connections) } else { "-".to_owned() },
+            expiry.split(' ').next().unwrap_or_default().to_owned(),
+            if refusals.is_empty() { "-".to_owned() } else { cut(&escaped(&refusals), 44) },
+        ]);
+    }
+    match gateways.len().saturating_sub(GATEWAYS_MAX) {
+        0 => lines(&rows),
+        more => format!("{} and {more} more; --output json lists all\n", lines(&rows)),
+    }
+}
+
+/// Breaks a finding's text at spaces. The last line takes all that remains.
+fn wrap(text: &str, lines_max: usize) -> Vec<String> {
+    let mut lines = Vec::<String>::new();
+    for word in text.split(' ') {
+        let is_last = lines.len() == lines_max;
+        let fits = |line: &str| LABEL_COLUMNS + line.chars().count() + word.chars().count() < SCREEN_COLUMNS_MAX;
+        match lines.last_mut() {
+            Some(line) if is_last || fits(line) => line.extend([" ", word]),
+            _ => lines.push(word.to_owned()),
+        }
+    }
+    lines
 }
 
 fn rollout(linking: &Linking) -> String {

@@ -1,33 +1,29 @@
-//! Pairing health: what is unusual, the funnel, its trend, the segments, and the reasons for failures and sign-outs.
+//! Pairing health: the answer, and then the evidence for it.
 
-pub(super) mod outcomes;
-pub(super) mod segments;
+pub(super) mod answer;
+pub(super) mod tables;
 
-use std::cmp::Reverse;
 use std::sync::Arc;
 
 use axum::extract::State;
 use http::{StatusCode, Uri};
-use kindred_cli::output::thousands;
-use kindred_health::latency::quantile_ms;
+use kindred_cli::health::answer::{Answer, Scope};
+use kindred_cli::health::breakdown::{GroupRow, breakdown, leading_dimension};
+use kindred_cli::health::{capitalized, dimension};
 use kindred_health::limits::{
     HISTORY_KEPT_SECONDS, SHORT_INTERVAL_SECONDS, WINDOW_SECONDS_DEFAULT, WINDOW_SECONDS_MAX,
 };
-use kindred_health::merge::{merge, total, worst_first};
-use kindred_health::snapshot::{ReasonCount, Segment, Snapshot, Stage};
-use kindred_wire::reason::Reason;
+use kindred_health::snapshot::Snapshot;
+use kindred_health::steps::labels::{APPROVER_APP_VERSION, APPROVER_PLATFORM, POLICY_VERSION};
 
-use self::segments::{DIMENSIONS, Dimension};
 use super::{incidents, refuse, timeline};
+use crate::limits::DIMENSIONS_MAX;
 use crate::nodes::Nodes;
 use crate::query::Query;
 use crate::view::Tone;
-use crate::view::blocks::{Choices, Empty, Figure, Figures, Link, Notice};
-use crate::view::charts::{Bar, Bars};
+use crate::view::blocks::{Choices, Link, Notice};
 use crate::view::page::{Page, Section};
-use crate::view::table::{Cell, Table};
-use crate::view::text::{count, duration, percent, sentence, share};
-use crate::view::trend::{self, Trend};
+use crate::view::text::duration;
 
 const WINDOW_CHOICES: [u32; 6] = [60, WINDOW_SECONDS_DEFAULT, 900, WINDOW_SECONDS_MAX, 86_400, 7 * 86_400];
 const PATH: &str = "/health";
@@ -43,7 +39,7 @@ pub(super) async fn page(State(nodes): State<Arc<Nodes>>, uri: Uri) -> Page {
         return refuse(page, StatusCode::BAD_REQUEST, "Invalid window", &help);
     };
     match nodes.health(window).await {
-        Ok(snapshot) => push_snapshot(&mut page, snapshot, &query),
+        Ok(snapshot) => push_snapshot(&mut page, &snapshot, &query),
         Err(error) => page.push(Notice::failed("pairing health", &error)),
     }
     page
@@ -57,61 +53,66 @@ fn window_choices(query: &Query, current: Option<u32>) -> Choices {
     Choices { label: "Window", links: WINDOW_CHOICES.map(link).into() }
 }
 
-fn push_snapshot(page: &mut Page, mut snapshot: Snapshot, query: &Query) {
-    let mut filters = Vec::new();
-    for Dimension { parameter, label, value, .. } in &DIMENSIONS {
-        let Some(wanted) = query.get(parameter) else { continue };
-        let approver_segments = snapshot.finest_segments().iter().filter(|it| value(it) == wanted).cloned().collect();
-        let Snapshot { segments, approver_segments, .. } =
-            merge([Snapshot { approver_segments, ..Snapshot::default() }]);
-        snapshot = Snapshot { segments, approver_segments, ..snapshot };
-        snapshot.baseline.segments.retain(|segment| value(segment) == wanted);
-        filters.push(Link::new(&format!("{label}: {wanted} ×"), &query.without(parameter).href(PATH), true));
+fn push_snapshot(page: &mut Page, snapshot: &Snapshot, query: &Query) {
+    let scope = if snapshot.window_seconds > WINDOW_SECONDS_MAX { Scope::History } else { Scope::Present };
+    let answer = Answer::new(snapshot, scope);
+    page.push(answer::lead(&answer));
+    push_notices(page, snapshot);
+    answer::push_evidence(page, snapshot, &answer);
+    if snapshot.faults.is_empty() && !snapshot.anomalies.is_empty() {
+        page.push(Section::new("Anomalies").with(timeline::anomalies(&snapshot.anomalies)));
     }
-    let scope = if filters.is_empty() { "" } else { "All segments: filters do not apply." };
-    if !filters.is_empty() {
-        page.push(Choices { label: "Filters", links: filters });
-    }
-    push_notices(page, &snapshot);
-    snapshot.segments.sort_by(worst_first);
-    let all = total(&snapshot.segments);
-    if snapshot.segments.is_empty() {
-        let text = "No pairing matches in this window. Choose a longer one, or link a device:";
-        page.push(Section::new("Funnel").with(Empty { text, command: "kindred companion --keys laptop.json" }));
-    } else {
-        page.push(figures(&all, &snapshot));
-        page.push(outcomes::rates(&snapshot));
-        page.push(Section::new("Trend").half().hint(scope).with(Trend::new(&snapshot, trend::LINKS)));
-        segments::breakdowns(&snapshot, Some(query)).into_iter().for_each(|section| page.push(section));
-        let hint = "Companions, worst first. A segment also fails if its users' phones or home region do. Select a \
-            name to filter the page.";
-        page.push(Section::new("Segments").hint(hint).with(segments::table(&snapshot.segments, query)));
-        let hint = "Attempts that passed or failed each step. Abandoned tickets are not failures.";
-        page.push(Section::new("Funnel").half().hint(hint).with(Bars::funnel(&segments::steps(&all))));
-        page.push(Section::new("Handoffs").half().hint(scope).with(Trend::new(&snapshot, trend::HANDOFFS)));
-        push_reasons(page, &all);
-    }
-    page.push(outcomes::sign_outs(&snapshot).hint(scope));
-    if !all.latency.is_empty() {
-        let hint = "Includes the time that users take. Accurate within a factor of two.";
-        page.push(Section::new("Latency").half().hint(hint).with(latencies(&all)));
-    }
+    let by = query.get("by").map_or_else(|| leading_dimension(snapshot, &answer), dimension::canonical);
+    push_tables(page, snapshot, query, by);
+    page.push(Section::new("Timeline").hint("Newest first.").with(timeline::latest(snapshot)));
 }
 
-pub(super) fn push_reasons(page: &mut Page, all: &Segment) {
-    let failures = reasons(&all.failures, Tone::Bad).or_empty("Nothing failed in this window.");
-    page.push(Section::new("Failure reasons").half().with(failures));
-    let declined = reasons(&all.declined, Tone::Neutral).or_empty("Nothing was declined in this window.");
-    let hint = "Ended by the user or by the account's own state.";
-    page.push(Section::new("Declined").half().hint(hint).with(declined));
+/// The query's filters apply only to these tables, so that they cannot hide a fault.
+fn push_tables(page: &mut Page, snapshot: &Snapshot, query: &Query, by: String) {
+    let present = dimension::present(snapshot);
+    let mut filter = Vec::new();
+    let mut links = Vec::new();
+    for (parameter, value) in query.iter() {
+        for (name, value) in labels(parameter, value) {
+            if dimension::is_known(&name) || present.contains(&name) {
+                let text = format!("{}: {value} ×", capitalized(&dimension::title(&name)));
+                links.push(Link::new(&text, &(query.without(parameter).href(PATH) + "#steps"), true));
+                filter.push((name, value.to_owned()));
+            }
+        }
+    }
+    let mut steps = Section::new("Steps").anchor("steps").hint(tables::STEPS_HINT);
+    let mut groups = Section::new("Groups").anchor("groups");
+    if !links.is_empty() {
+        steps = steps.with(Choices { label: "Filters", links });
+        groups = groups.badge(Tone::Neutral, "filtered");
+    }
+    page.push(steps.with(tables::steps(snapshot, &filter)));
+    if present.is_empty() {
+        return;
+    }
+    let choice = |name: &String| {
+        Link::new(&dimension::title(name), &(query.with("by", name).href(PATH) + "#groups"), *name == by)
+    };
+    let choices = Choices { label: "By", links: present.iter().take(DIMENSIONS_MAX).map(choice).collect() };
+    let href = |row: &GroupRow| {
+        row.labels.iter().fold(query.clone(), |query, (name, value)| query.with(name, value)).href(PATH) + "#steps"
+    };
+    let hint = format!("{} Select a group to filter the steps and the groups.", tables::GROUPS_HINT);
+    page.push(groups.hint(&hint).with(choices).with(tables::groups(&breakdown(snapshot, &[by], &filter), href)));
+}
+
+/// The labels that a query parameter selects. Links of release 0.3.0 have `cohort=v1 candidate` and `approver=ios 8.1`.
+fn labels<'a>(parameter: &str, value: &'a str) -> Vec<(String, &'a str)> {
+    let (first, rest) = value.split_once(' ').unwrap_or((value, ""));
+    match parameter {
+        "cohort" => vec![(POLICY_VERSION.to_owned(), first.trim_start_matches('v'))],
+        "approver" => vec![(APPROVER_PLATFORM.to_owned(), first), (APPROVER_APP_VERSION.to_owned(), rest)],
+        _ => vec![(dimension::canonical(parameter), value)],
+    }
 }
 
 fn push_notices(page: &mut Page, snapshot: &Snapshot) {
-    if snapshot.window_seconds > WINDOW_SECONDS_MAX {
-        page.push(Section::new("Anomalies").with(timeline::anomalies(&snapshot.anomalies)));
-    } else {
-        snapshot.anomalies.iter().for_each(|anomaly| page.push(outcomes::notice(anomaly)));
-    }
     if !snapshot.unavailable_regions.is_empty() {
         let text = format!("Some pairings cannot proceed in {}.", snapshot.unavailable_regions.join(", "));
         page.push(Notice::new(Tone::Bad, "A shard has no leader", &text).link("See shards", "/"));
@@ -124,56 +125,41 @@ fn push_notices(page: &mut Page, snapshot: &Snapshot) {
     }
 }
 
-fn figures(all: &Segment, snapshot: &Snapshot) -> Figures {
-    let attempts = all.attempts();
-    let reporting = snapshot.nodes_reporting.len();
-    let reason = segments::top_failure(all).map_or("no failure", |failure| failure.reason.as_str());
-    let nodes = format!("{reporting} of {}", reporting + snapshot.nodes_missing.len());
-    let (coverage, tone) =
-        if snapshot.nodes_missing.is_empty() { ("complete", Tone::Neutral) } else { ("incomplete", Tone::Warning) };
-    let figures = vec![
-        Figure::new("Link success", &percent(all.linked, attempts), &count(attempts, "attempt"), segments::tone(all)),
-        Figure::new("Linked", &thousands(all.linked), &count(all.opened, "opened ticket"), Tone::Neutral),
-        Figure::new("Failed", &thousands(all.failed()), reason, Tone::Neutral),
-        Figure::new("Nodes reporting", &nodes, coverage, tone),
-    ];
-    Figures { figures }
-}
+#[cfg(test)]
+mod tests {
+    use kindred_wire::pb::admin::v1::{GetLinkingReply, LinkingEvent, PostedUpdate};
+    use kindred_wire::pb::status::v1 as pb;
 
-fn stage_name(stage: Stage) -> &'static str {
-    match stage {
-        Stage::Open => "Opening",
-        Stage::Scan => "Scanning",
-        Stage::Approve => "Approving",
-        Stage::Link => "Linking",
-        Stage::History => "History handoff",
-        Stage::Session => "Using a session",
-        Stage::Unknown => "Unknown stage",
-    }
-}
+    use super::*;
 
-fn reasons(counts: &[ReasonCount], tone: Tone) -> Bars {
-    let mut counts: Vec<_> = counts.iter().collect();
-    counts.sort_by_key(|reason| Reverse(reason.count));
-    let top = counts.first().map_or(0, |reason| reason.count);
-    Bars::new(counts.into_iter().map(|ReasonCount { stage, reason, count, .. }| {
-        let meaning = Reason::from_name(reason).map(|reason| sentence(reason.advice())).unwrap_or_default();
-        let bar = Bar::new(reason, &thousands(*count), share(*count, top), tone);
-        bar.note(&format!("{}. {meaning}", stage_name(*stage)))
-    }))
-}
-
-fn latencies(all: &Segment) -> Table {
-    let rows = all.latency.iter().map(|(stage, buckets)| {
-        let quantile = |q: f64| Cell::text(quantile_ms(buckets, q).map(duration).unwrap_or_default());
-        let span = match stage {
-            Stage::Open => "Opening a ticket",
-            Stage::Scan => "Open to scan",
-            Stage::Approve => "Scan to approval",
-            Stage::Link => "Whole pairing",
-            other => stage_name(*other),
+    #[test]
+    fn the_page_and_the_report_lead_with_the_fault_and_only_the_page_has_links() {
+        let fault = pb::Fault {
+            cause: "Links fail on <web>".into(),
+            next_step: "Run `<it>`.".into(),
+            started_ms: 1_000,
+            tickets: vec!["ab12".into()],
+            ..Default::default()
         };
-        [Cell::name(span), quantile(0.5), quantile(0.9), quantile(0.99)]
-    });
-    Table::new("Latency", ["Stage", ">Median", ">p90", ">p99"], rows)
+        let snapshot =
+            pb::Snapshot { taken_at_ms: 60_000, window_seconds: 60, faults: vec![fault], ..Default::default() };
+        let snapshot = Snapshot::from(snapshot);
+        let mut page = Page::default();
+        push_snapshot(&mut page, &snapshot, &Query::default().with("cohort", "v7 candidate"));
+        let page = page.to_html();
+        let event = Some(LinkingEvent { wall_ms: 2_000, note: "A fix is ready.".into(), ..Default::default() });
+        let linking =
+            GetLinkingReply { incident_updates: vec![PostedUpdate { incident: 1, event }], ..Default::default() };
+        let report = crate::incident_report(None, &snapshot, &linking);
+        for html in [&page, &report] {
+            let (_, first) = html.split_once("<h2>").unwrap();
+            assert!(first.starts_with("Links fail on &#60;web&#62;, since 00:00:01 UTC."), "{first}");
+            assert!(
+                ["Run <code>&#60;it&#62;</code>.", "ab12", "fault began"].iter().all(|it| first.contains(it)),
+                "{first}"
+            );
+        }
+        assert!(page.contains("/ticket?id=ab12") && page.contains("Policy version: 7 ×"), "{page}");
+        assert!(report.contains("A fix is ready.") && !report.contains("href="), "{report}");
+    }
 }

@@ -45,6 +45,17 @@ impl Checkpoint {
         self.reads.push_back((last, after));
     }
 
+    pub(super) fn has_passed_all(&self) -> bool {
+        self.reads.is_empty()
+    }
+
+    /// Numbers an event that is held from the start. It requires [`Self::has_passed_all`].
+    pub(super) fn hold_next(&mut self) -> u64 {
+        self.passed += 1;
+        self.last_held = self.passed;
+        self.passed
+    }
+
     /// Moves the cursor, and returns the changes to the held events, which must be stored with it. Without `can_hold`,
     /// as before cluster version 4, the cursor stays before the first undelivered event.
     pub(super) fn advance(&mut self, queue: &mut DeliveryQueue, can_hold: bool) -> Vec<HeldEvent> {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kindred_wire::convert::events::is_fault_type;
 use kindred_wire::pb::events::v1::Event;
 use kindred_wire::shards::BoxFuture;
 
@@ -19,9 +20,9 @@ pub trait WebhookEndpoint: Send + Sync + 'static {
         Box::pin(async { delivery.await.map_err(|error| DeliveryFailure::new(FailureKind::Unavailable, error)) })
     }
 
-    /// Whether it takes the events of this type. Every endpoint gets gaps.
-    fn wants(&self, _type_name: &str) -> bool {
-        true
+    /// Whether it takes the events of this type. Every endpoint gets gaps, and by default none gets faults.
+    fn wants(&self, type_name: &str) -> bool {
+        !is_fault_type(type_name)
     }
 }
 

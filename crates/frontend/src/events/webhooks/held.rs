@@ -1,7 +1,8 @@
 //! What is stored about an undelivered event once an endpoint's cursor has passed it.
 //!
 //! The record points into the event log and has no copy of the event, because every region stores the metadata shard,
-//! and the devices of a confined region must not be described there.
+//! and the devices of a confined region must not be described there. An event about a fault describes no device and
+//! is in no log, so its record has a copy.
 
 use bytes::Bytes;
 use kindred_core::account::event_log::EventsFrom;
@@ -62,6 +63,9 @@ pub(super) struct Delivery {
     /// It is a deletion, and the endpoint has accepted a later event of the same id.
     #[prost(bool, tag = "15")]
     pub(super) is_superseded: bool,
+    /// The event itself, if it is about a fault.
+    #[prost(message, optional, boxed, tag = "16")]
+    pub(super) fault: Option<Box<Event>>,
 }
 
 impl Delivery {
@@ -80,6 +84,10 @@ impl Delivery {
         }
     }
 
+    pub(super) fn of_fault(event: &Event) -> Self {
+        Self { fault: Some(Box::new(event.clone())), ..Self::new(event, None) }
+    }
+
     pub(super) fn is_security_notice(&self) -> bool {
         SECURITY_NOTICES.contains(&self.type_name.as_str())
     }
@@ -91,6 +99,9 @@ impl Delivery {
 
     /// Reads the event from the log. Returns a gap if the log no longer has it.
     pub(super) async fn fetch(&self, router: &ShardRouter) -> Result<Event, Failure> {
+        if let Some(event) = &self.fault {
+            return Ok(Event::clone(event));
+        }
         if let Some(gap) = self.gap {
             return Ok(Event {
                 id: self.id.clone(),

@@ -61,9 +61,10 @@ impl StoredEndpoint<'_> {
         Ok(changes.len() as u64)
     }
 
-    /// Moves the cursor. Of the held events, only gaps and those that were set aside before `since_wall_ms` stay.
+    /// Moves the cursor. Of the held events, only gaps, faults and those set aside before `since_wall_ms` stay.
     pub(in crate::events) async fn replay(&self, cursor: &Cursor, since_wall_ms: u64) -> Result<(), Failure> {
-        let stays = |it: &Delivery| it.gap.is_some() || (it.is_set_aside && it.wall_ms < since_wall_ms);
+        let stays =
+            |it: &Delivery| it.gap.is_some() || it.fault.is_some() || (it.is_set_aside && it.wall_ms < since_wall_ms);
         let removed = self.held().await?.into_iter().filter(|(_, it)| !stays(it));
         let edit = |progress: &mut WebhookProgress| {
             progress.cursor = cursor.replacing(Cursor::stored_in(progress)).to_text().into_bytes();

@@ -11,6 +11,7 @@ use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::disaster_recovery::incarnation;
 use kindred_core::env::Env;
 use kindred_core::mutant;
+use kindred_health::faults::Fault;
 use kindred_wire::pb::events::v1::Event;
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::Consistency;
@@ -18,11 +19,13 @@ use kindred_wire::status::Failure;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::endpoint::{DeliveryFailure, FailureKind, WebhookEndpoint};
+use super::faults::FaultAnnouncer;
 use super::held::{self, Delivery};
 use super::queue::Now;
 use super::state::{Attempt, EndpointState, count, report_backlog};
 use crate::events::cursor::Cursor;
 use crate::events::reader::EventReader;
+use crate::health::cluster::ClusterHealth;
 use crate::routing::ShardRouter;
 use crate::routing::metadata::Metadata;
 use crate::subsystems::Subsystems;
@@ -30,6 +33,7 @@ use crate::subsystems::Subsystems;
 const TICK: Duration = Duration::from_secs(1);
 /// The time from an attempt until its result is stored. The next sender repeats the attempts of this time.
 const SAVE_DELAY: Duration = Duration::from_millis(250);
+const FAULT_POLL_INTERVAL: Duration = Duration::from_secs(2);
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(15);
 /// Progress that has not changed is stored this often, which shows that the endpoint has a sender.
 const SAVE_IDLE_MS: u64 = 60_000;
@@ -38,6 +42,7 @@ pub struct WebhookSender {
     env: Env,
     router: Arc<ShardRouter>,
     metadata: Arc<Metadata>,
+    health: Arc<ClusterHealth>,
     /// A new endpoint gets the events from this wall-clock time on.
     started_ms: u64,
 }
@@ -46,7 +51,13 @@ impl WebhookSender {
     pub(crate) fn new(shared: &Subsystems) -> Self {
         let env = shared.env.clone();
         let started_ms = shared.env.clock.wall_ms();
-        Self { env, router: shared.router.clone(), metadata: shared.metadata.clone(), started_ms }
+        Self {
+            env,
+            router: shared.router.clone(),
+            metadata: shared.metadata.clone(),
+            health: shared.health.clone(),
+            started_ms,
+        }
     }
 
     /// Sends events to `endpoint` whenever this node leads. One that it refuses is given up after `retention`.
@@ -74,6 +85,15 @@ impl WebhookSender {
         self.router.shards().cluster_version() >= ClusterVersion::HELD_EVENTS || stored.held.last_number > 0
     }
 
+    fn can_announce_faults(&self) -> bool {
+        self.router.shards().cluster_version() >= ClusterVersion::FAULT_EVENTS
+    }
+
+    async fn next_faults(&self) -> Vec<Fault> {
+        sleep(FAULT_POLL_INTERVAL).await;
+        self.health.faults().await
+    }
+
     fn now(&self) -> Now {
         Now { monotonic_ms: self.env.clock.monotonic_ms(), wall_ms: self.env.clock.wall_ms() }
     }
@@ -86,6 +106,7 @@ impl WebhookSender {
         let retention_ms = u64::try_from(retention.as_millis()).unwrap_or(u64::MAX);
         let mut attempts = FuturesUnordered::new();
         let mut saving = FuturesUnordered::new();
+        let mut polling = FuturesUnordered::new();
         let mut save_at = Instant::now();
         loop {
             for number in state.queue.take_due(self.env.clock.monotonic_ms()) {
@@ -95,7 +116,14 @@ impl WebhookSender {
             }
             tokio::select! {
                 biased;
-                Some(saved) = saving.next() => stored = saved?,
+                Some(saved) = saving.next() => {
+                    stored = saved?;
+                    state.on_saved(self.now());
+                    if polling.is_empty() && state.wants_faults() && self.can_announce_faults() {
+                        polling.push(self.next_faults());
+                    }
+                }
+                Some(records) = polling.next() => state.on_faults(&records, self.now()),
                 () = sleep_until(save_at), if saving.is_empty() => {
                     state.expire(retention_ms, self.now());
                     let (progress, events) = state.progress(self.can_hold(&stored), self.env.clock.wall_ms());
@@ -131,7 +159,9 @@ impl WebhookSender {
                 state.queue.push(number, delivery, None, self.now());
             }
         }
-        let gap = cursor.enter(incarnation::of(self.metadata.registry().await?.version), self.env.clock.wall_ms());
+        let registry_version = self.metadata.registry().await?.version;
+        state.announcer = FaultAnnouncer::resume(&stored.faults, incarnation::initial(0, registry_version));
+        let gap = cursor.enter(incarnation::of(registry_version), self.env.clock.wall_ms());
         mutant!(let gap = gap.filter(|_| !crate::mutants::webhook_hides_restore()));
         state.on_read(Vec::from_iter(gap), &[], &cursor, self.now());
         Ok((state, EventReader::new(&self.env, &self.router, cursor)))

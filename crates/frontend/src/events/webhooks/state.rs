@@ -2,10 +2,15 @@
 
 use kindred_core::account::event_log::{HeldEvent, HeldSummary, WebhookProgress};
 use kindred_core::id::ShardId;
+use kindred_core::limits::WEBHOOK_EVENTS_HELD_MAX;
+use kindred_health::faults::Fault;
+use kindred_wire::convert::events::{TYPE_NAMES, is_fault_type, type_name};
 use kindred_wire::pb::events::v1::Event;
+use prost::Message as _;
 
 use super::checkpoint::Checkpoint;
 use super::endpoint::{DeliveryFailure, WebhookEndpoint};
+use super::faults::FaultAnnouncer;
 use super::held::Delivery;
 use super::queue::{DeliveryQueue, Now};
 use crate::events::cursor::Cursor;
@@ -29,13 +34,29 @@ pub(super) struct EndpointState<'a> {
     checkpoint: Checkpoint,
     /// The latest failure, while any event waits for a retry.
     error: String,
+    pub(super) announcer: FaultAnnouncer,
+    /// The announcer's state without `fault_events`.
+    announced: Vec<u8>,
+    /// The announcer's events that have no number yet.
+    fault_events: Vec<Event>,
+    /// Those that are being stored. They are sent only afterwards, or the next sender might not know of their fault.
+    unsaved: Vec<(u64, Event)>,
 }
 
 impl<'a> EndpointState<'a> {
     pub(super) fn new(endpoint: &'a dyn WebhookEndpoint, stored: &WebhookProgress, cursor: Cursor) -> Self {
         let queue = DeliveryQueue::new(stored.held.is_disabled);
         let checkpoint = Checkpoint::new(cursor, stored.held.last_number);
-        Self { endpoint, queue, checkpoint, error: stored.error.clone() }
+        Self {
+            endpoint,
+            queue,
+            checkpoint,
+            error: stored.error.clone(),
+            announcer: FaultAnnouncer::default(),
+            announced: stored.faults.clone(),
+            fault_events: Vec::new(),
+            unsaved: Vec::new(),
+        }
     }
 
     pub(super) fn has_room(&self) -> bool {
@@ -60,6 +81,26 @@ impl<'a> EndpointState<'a> {
             }
         }
         self.checkpoint.on_read(number, after.clone());
+    }
+
+    /// Whether the endpoint takes events about faults, and has room for more.
+    pub(super) fn wants_faults(&self) -> bool {
+        TYPE_NAMES.iter().any(|name| is_fault_type(name) && self.endpoint.wants(name))
+            && self.fault_events.is_empty()
+            && self.queue.pending.len() < WEBHOOK_EVENTS_HELD_MAX
+    }
+
+    pub(super) fn on_faults(&mut self, records: &[Fault], now: Now) {
+        let mut events = self.announcer.observe(records, now);
+        events.retain(|event| event.kind.as_ref().is_some_and(|kind| self.endpoint.wants(type_name(kind))));
+        self.fault_events.extend(events);
+    }
+
+    /// The latest result of [`Self::progress`] has been stored.
+    pub(super) fn on_saved(&mut self, now: Now) {
+        for (number, event) in std::mem::take(&mut self.unsaved) {
+            self.queue.push(number, Delivery::of_fault(&event), Some(event), now);
+        }
     }
 
     pub(super) fn on_attempt(&mut self, number: u64, attempt: Attempt, now: Now, jitter: u8) {
@@ -110,10 +151,28 @@ impl<'a> EndpointState<'a> {
         }
     }
 
+    /// Moves the cursor, and returns the changes to the held events.
+    fn hold_events(&mut self, can_hold: bool) -> Vec<HeldEvent> {
+        if !self.fault_events.is_empty() {
+            // They are numbered after all that has been read, so the cursor must not wait for the endpoint's answers.
+            self.queue.answered = self.checkpoint.last_read();
+        }
+        let mut held = self.checkpoint.advance(&mut self.queue, can_hold);
+        if self.fault_events.is_empty() || self.checkpoint.has_passed_all() {
+            self.announced = self.announcer.to_bytes();
+            for event in std::mem::take(&mut self.fault_events) {
+                let number = self.checkpoint.hold_next();
+                held.push((number, Delivery::of_fault(&event).encode_to_vec()));
+                self.unsaved.push((number, event));
+            }
+        }
+        held
+    }
+
     /// What to store next, without a version. The sender must stop if it cannot.
     pub(super) fn progress(&mut self, can_hold: bool, saved_wall_ms: u64) -> (WebhookProgress, Vec<HeldEvent>) {
         let endpoint = self.endpoint.name();
-        let events = self.checkpoint.advance(&mut self.queue, can_hold);
+        let events = self.hold_events(can_hold);
         let mut held = HeldSummary::default();
         held.last_number = self.checkpoint.last_held;
         held.is_disabled = can_hold && self.queue.throttle.is_disabled;
@@ -138,6 +197,7 @@ impl<'a> EndpointState<'a> {
             oldest_wall_ms: oldest_wall_ms.unwrap_or(0),
             error: self.error.clone(),
             held,
+            faults: self.announced.clone(),
         };
         (progress, events)
     }

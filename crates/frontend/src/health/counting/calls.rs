@@ -10,6 +10,7 @@ use kindred_core::model::{Device, Ticket, TicketState};
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_health::recorder::{Observation, label};
 use kindred_health::snapshot::Stage;
+use kindred_health::steps::{self, StepResult};
 use kindred_wire::pb::pairing::v1 as pb;
 use kindred_wire::pb::session::v1::DeviceProof;
 use kindred_wire::reason::Reason;
@@ -26,7 +27,7 @@ use crate::health::monitor::Monitor;
 
 /// What is kept of a request, which has not been validated.
 pub(in crate::health) enum Call {
-    Open { key: Bytes, request: Option<RequestId>, device: Device, address: Option<AddressPrefix> },
+    Open { key: Bytes, request: Option<RequestId>, device: Device, address: Option<AddressPrefix>, labels: Arc<str> },
     Step(Step),
 }
 
@@ -68,9 +69,11 @@ pub(crate) struct TrackedCall {
 impl TrackedCall {
     pub(crate) fn open(
         monitor: &Arc<Monitor>,
-        request: &pb::OpenTicketRequest,
+        request: &tonic::Request<pb::OpenTicketRequest>,
         address: Option<AddressPrefix>,
     ) -> Self {
+        let labels = monitor.labels(request.metadata(), "").as_str().into();
+        let request = request.get_ref();
         let device = request.requester.as_ref().and_then(|requester| requester.device.as_ref());
         let device = device.map(|device| Device {
             platform: label(&device.platform),
@@ -80,7 +83,7 @@ impl TrackedCall {
         let id = request.proof.as_ref().and_then(|proof| RequestId::from_slice(&proof.request_id));
         let is_key_sized = request.device_key.len() <= PublicKey::P256_UNCOMPRESSED_LEN;
         let key = if is_key_sized { Bytes::copy_from_slice(&request.device_key) } else { Bytes::new() };
-        Self::start(monitor, Call::Open { key, request: id, device: device.unwrap_or_default(), address })
+        Self::start(monitor, Call::Open { key, request: id, device: device.unwrap_or_default(), address, labels })
     }
 
     pub(crate) fn scan(monitor: &Arc<Monitor>, request: &pb::ScanTicketRequest, caller: Caller) -> Self {
@@ -100,6 +103,16 @@ impl TrackedCall {
         Self { monitor: monitor.clone(), call: Some(call), started_ms: monitor.counts.now_ms() }
     }
 
+    /// Sends the companion's labels to the node that counts the later steps of its ticket.
+    pub(crate) fn announce_opener(&self, ticket: &[u8]) {
+        if let (Some(Call::Open { labels, .. }), Some(id), Some(shards)) =
+            (&self.call, TicketId::from_slice(ticket), self.monitor.shards.upgrade())
+        {
+            let opener = Caller { labels: labels.clone(), app: None, address: None };
+            self.monitor.counts.openers.announce(id.0, opener, &[shards.map().ticket(&id)]);
+        }
+    }
+
     /// Names the ticket that a typed code resolved to.
     pub(crate) fn set_ticket(&mut self, id: TicketId) {
         if let Some(Call::Step(step)) = &mut self.call {
@@ -117,19 +130,24 @@ impl TrackedCall {
 
     /// Records the result and returns it. The funnel's steps are counted where they commit, not here.
     pub(crate) fn finish<T>(mut self, result: Result<T, Failure>) -> Result<T, Failure> {
+        let ms = self.monitor.counts.now_ms().saturating_sub(self.started_ms);
         match (self.call.take(), &result) {
             (Some(call), Err(failure)) => refused(&self.monitor, call, failure),
-            (Some(Call::Open { key, device, .. }), Ok(_)) => {
-                let ms = self.monitor.counts.now_ms().saturating_sub(self.started_ms);
+            (Some(Call::Open { key, device, labels, .. }), Ok(_)) => {
                 if let (Some(shards), Some(key)) = (self.monitor.shards.upgrade(), PublicKey::from_slice(&key)) {
                     let latency = Observation::Latency { stage: Stage::Open, ms };
-                    self.monitor.counts.count(&new_origin(shards.as_ref(), &device, &key), &[latency]);
+                    let success = Observation::Step(steps::Step::Open, StepResult::Succeeded(Some(ms)));
+                    let origin = Origin { labels: labels.to_string(), ..new_origin(shards.as_ref(), &device, &key) };
+                    self.monitor.counts.count(&origin, &[latency, success]);
                 }
             }
             (Some(Call::Step(Step { stage: Stage::Scan, account, ticket: Some(id), caller, home })), Ok(_)) => {
                 let Some(map) = self.monitor.shards.upgrade().map(|shards| shards.map()) else { return result };
                 let own = home.zip(AccountId::new(&account)).and_then(|(home, account)| map.account(home, &account));
                 self.monitor.callers.announce(id.0, caller, &[map.ticket(&id), own]);
+            }
+            (Some(Call::Step(Step { stage: Stage::Approve, caller, .. })), Ok(_)) => {
+                self.monitor.counts.count_approval_time(&caller, ms);
             }
             _ => {}
         }
@@ -169,8 +187,10 @@ pub(super) fn attribute(
     failure: &Failure,
 ) {
     let refusal = match call {
-        Call::Open { key, request, device, address } => {
-            open_refusal(endings, shards, key, *request, *address, device, failure)
+        Call::Open { key, request, device, address, labels } => {
+            let mut refusal = open_refusal(endings, shards, key, *request, *address, device, failure);
+            refusal.iter_mut().for_each(|refusal| refusal.ending.origin.labels = labels.to_string());
+            refusal
         }
         Call::Step(step) => step_refusal(endings, shards, step, ticket, failure),
     };
@@ -262,8 +282,8 @@ fn step_refusal(
         }
     };
     let home = scan.map(|scan| scan.home).or_else(|| listed_home(shards, account)).or(step.home);
-    let approver = step.caller.app.clone().or_else(|| endings.callers.get(&id?.0)?.app);
-    let origin = Origin { home: home.map(|it| it.0.into()), approver, sources: step.caller.sources(account), ..origin };
+    let approver = step.caller.app.clone().or_else(|| endings.callers.get(&id?.0)?.app.clone());
+    let origin = Origin { home: home.map(|it| it.0.into()), approver, ..step.caller.describe(origin, account) };
     let ending = ending(attempt, origin, stage, failure.reason, class == Class::Declined);
     Some(Refusal { ending, class, shard, ticket: id })
 }

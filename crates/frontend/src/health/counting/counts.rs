@@ -1,4 +1,4 @@
-//! One node's counts, and the Prometheus metrics that mirror them.
+//! One node's counts.
 
 use std::sync::{Arc, Weak};
 
@@ -7,19 +7,24 @@ use kindred_core::id::{RegionIndex, TicketId};
 use kindred_core::limits::CODE_TICKET_TTL_MS;
 use kindred_core::linking::terms::{TicketTerms, Trial};
 use kindred_core::model::Device;
+use kindred_health::faults::Fault;
 use kindred_health::guardrail::{ArmCounts, TrialLedger};
-use kindred_health::limits::REPEAT_MS;
+use kindred_health::limits::{REPEAT_MS, RETRY_GRACE_MS};
 use kindred_health::outcome::Outcome;
-use kindred_health::recorder::retries::RecentKeys;
-use kindred_health::recorder::{Observation, Recorder, SegmentKey, UNKNOWN, common_platform};
-use kindred_health::snapshot::{Anomaly, Cohort, OperatorAction, SessionCount, Snapshot, Stage};
+use kindred_health::recorder::retries::{LatestValues, RecentKeys};
+use kindred_health::recorder::{Observation, Recorder, SegmentKey, UNKNOWN};
+use kindred_health::snapshot::{Anomaly, Cohort, Marker, OperatorAction, SessionCount, Snapshot, Stage};
+use kindred_health::steps::{Attempt, Labels, Step, StepResult, UserGroup, labels};
+use kindred_wire::labels::PROBE_PLATFORM;
 use kindred_wire::pb::error::v1::Reason;
 use kindred_wire::pb::status::v1 as pb;
-use kindred_wire::routing::health::{Arm, ArmTotals, Ending, Origin};
+use kindred_wire::routing::health::{Arm, ArmTotals, Ending, HealthRequest, Origin};
 use kindred_wire::shards::Shards;
 use parking_lot::Mutex;
 
+use super::callers::{Caller, Callers};
 use super::endings::repeat_key;
+use super::export::export;
 use crate::metrics;
 
 pub(crate) struct Counts {
@@ -28,12 +33,16 @@ pub(crate) struct Counts {
     env: Env,
     /// Aligns the monotonic clock with the wall clock at startup, so that all nodes' intervals begin together.
     clock_offset_ms: u64,
+    /// The companions of recent tickets.
+    pub(in crate::health) openers: Arc<Callers>,
     recorder: Mutex<Recorder>,
     trials: Mutex<TrialLedger>,
     /// The endings that this node has counted.
     counted: Mutex<RecentKeys>,
     /// The scans that this node has counted, until after their deadlines.
     own_scans: Mutex<RecentKeys>,
+    /// When each run of retryable errors outside a pairing began.
+    retries: Mutex<LatestValues<u64, u64>>,
 }
 
 impl Counts {
@@ -42,8 +51,10 @@ impl Counts {
             shards: Arc::downgrade(shards),
             env: env.clone(),
             clock_offset_ms: env.clock.wall_ms().saturating_sub(env.clock.monotonic_ms()),
+            openers: Arc::new(Callers::new(shards, |openers| HealthRequest { openers, ..Default::default() })),
             recorder: Mutex::default(),
             trials: Mutex::default(),
+            retries: Mutex::default(),
             counted: Mutex::new(RecentKeys::new(REPEAT_MS)),
             own_scans: Mutex::new(RecentKeys::new(2 * CODE_TICKET_TTL_MS)),
         }
@@ -59,6 +70,11 @@ impl Counts {
 
     /// Counts in the windows as if it happened `delay_ms` from now. The metrics change at once.
     pub(in crate::health) fn count_after(&self, delay_ms: u64, origin: &Origin, observations: &[Observation]) {
+        if origin.platform == PROBE_PLATFORM
+            || origin.approver.as_ref().is_some_and(|app| app.platform == PROBE_PLATFORM)
+        {
+            return;
+        }
         let Some(map) = self.shards.upgrade().map(|shards| shards.map()) else { return };
         let region = |index: u32| map.regions.get(index as usize).map_or(UNKNOWN, |region| region.name.as_str());
         let app = (&*origin.platform, &*origin.app_version);
@@ -67,7 +83,11 @@ impl Counts {
         let key = SegmentKey::new(region(origin.region), app, origin.policy_version, cohort)
             .with_approver(origin.home.map_or("", region), approver);
         let now_ms = self.now_ms();
-        self.recorder.lock().record_after(now_ms, delay_ms, &key, observations, &origin.sources);
+        let has_step = observations.iter().any(|observation| matches!(observation, Observation::Step(..)));
+        let opener = TicketId::from_slice(&origin.ticket).filter(|_| has_step).and_then(|id| self.openers.get(&id.0));
+        let details = [opener.as_ref().map_or("", |opener| &opener.labels), &origin.labels];
+        let attempt = Attempt::new(&origin.sources, &origin.ticket);
+        self.recorder.lock().record_pairing(now_ms, delay_ms, &key, observations, &attempt, details);
         observations.iter().for_each(|observation| export(&key, *observation));
         if let Some(Arm { rollout, stage, is_candidate }) = origin.arm {
             let arm = ((rollout, stage, is_candidate), app.0);
@@ -75,17 +95,46 @@ impl Counts {
         }
     }
 
+    /// Counts a step that is not part of a pairing.
+    pub(in crate::health) fn count_step(&self, labels: &Labels, step: Step, result: StepResult, sources: &[u32]) {
+        self.recorder.lock().record_step(self.now_ms(), labels, step, result, &Attempt::new(sources, &[]));
+    }
+
+    /// Only the node that served an approval knows how long it took, and that node does not know the companion.
+    pub(super) fn count_approval_time(&self, caller: &Caller, ms: u64) {
+        if let Some(app) = caller.app.as_ref().filter(|app| app.platform != PROBE_PLATFORM) {
+            let mut labels = Labels::from_iter([(labels::APPROVER_PLATFORM, app.platform.as_str())]);
+            labels.append(&caller.labels);
+            self.count_step(&labels, Step::Approve, StepResult::Took(ms), &[]);
+        }
+    }
+
+    pub(super) fn count_answer(&self, ticket: TicketId, result: StepResult) {
+        self.recorder.lock().record_answer(ticket.0, result);
+    }
+
+    /// Notes a retryable error, and returns whether its retries have outlasted the grace period.
+    pub(super) fn has_lasted(&self, key: u64) -> bool {
+        let now_ms = self.now_ms();
+        let mut retries = self.retries.lock();
+        let since_ms = retries.get(&key).copied().filter(|since_ms| now_ms < since_ms + REPEAT_MS).unwrap_or(now_ms);
+        retries.insert(key, since_ms);
+        now_ms >= since_ms + RETRY_GRACE_MS
+    }
+
     /// Returns false for a repeat within [`REPEAT_MS`].
     pub(in crate::health) fn is_first_lately(&self, key: u64) -> bool {
         self.counted.lock().insert(self.now_ms(), key)
     }
 
-    pub(in crate::health) fn add_own_scan(&self, key: u64) {
-        self.own_scans.lock().insert(self.now_ms(), key);
+    pub(in crate::health) fn add_own_scan(&self, ticket: TicketId, ttl_ms: u64) {
+        let now_ms = self.now_ms();
+        self.own_scans.lock().insert(now_ms, scan_key(ticket));
+        self.recorder.lock().expect_answer(now_ms, ticket.0, ttl_ms);
     }
 
-    pub(in crate::health) fn is_own_scan(&self, key: u64) -> bool {
-        self.own_scans.lock().contains(self.now_ms(), key)
+    pub(in crate::health) fn is_own_scan(&self, ticket: TicketId) -> bool {
+        self.own_scans.lock().contains(self.now_ms(), scan_key(ticket))
     }
 
     /// Counts an ending unless it repeats a recent one.
@@ -94,9 +143,18 @@ impl Counts {
             return;
         };
         let key = repeat_key(ending.attempt, ending.is_declined.then_some(ending.reason), ending.origin.arm);
+        let stage = Stage::from(stage);
+        // A refused approval is still an answer.
+        if let Some(ticket) = TicketId::from_slice(&ending.origin.ticket).filter(|_| stage >= Stage::Approve) {
+            self.count_answer(ticket, StepResult::Succeeded(None));
+        }
         if self.is_first_lately(key) {
-            let observation = if ending.is_declined { Observation::Declined } else { Observation::Failed };
-            self.count(&ending.origin, &[observation(stage.into(), reason.as_str_name())]);
+            let ended = if ending.is_declined { Observation::Declined } else { Observation::Failed };
+            let name = reason.as_str_name();
+            // A cancelled ticket was either never scanned, or is a scan without an answer.
+            let lost = (reason != Reason::TicketCancelled)
+                .then_some(Observation::Step(Step::of_stage(stage), StepResult::Lost(name)));
+            self.count(&ending.origin, &Vec::from_iter([ended(stage, name)].into_iter().chain(lost)));
         }
     }
 
@@ -111,6 +169,18 @@ impl Counts {
 
     pub(crate) fn record_anomaly(&self, anomaly: &Anomaly) {
         self.recorder.lock().record_anomaly(self.now_ms(), anomaly);
+    }
+
+    pub(crate) fn record_fault(&self, fault: &Fault) {
+        self.recorder.lock().record_fault(self.now_ms(), fault);
+    }
+
+    pub(crate) fn record_marker(&self, marker: &Marker) {
+        self.recorder.lock().record_marker(self.now_ms(), marker);
+    }
+
+    pub(crate) fn record_groups(&self, groups: Vec<UserGroup>) {
+        self.recorder.lock().record_groups(self.now_ms(), groups);
     }
 
     pub(in crate::health) fn record_action(&self, action: OperatorAction) {
@@ -143,9 +213,16 @@ impl Counts {
     }
 
     pub(in crate::health) fn snapshot(&self, window_seconds: u32) -> Snapshot {
+        let now_ms = self.now_ms();
+        self.recorder.lock().count_due_answers(now_ms);
         let windows = self.recorder.lock().windows();
-        windows.snapshot(self.now_ms(), window_seconds)
+        Snapshot { taken_at_ms: now_ms, ..windows.snapshot(now_ms, window_seconds) }.on_clock(self.env.clock.wall_ms())
     }
+}
+
+/// The end of a ticket's id is a hash.
+fn scan_key(ticket: TicketId) -> u64 {
+    u128::from_be_bytes(ticket.0) as u64
 }
 
 pub(in crate::health) fn origin(
@@ -165,58 +242,11 @@ pub(in crate::health) fn origin(
 }
 
 pub(in crate::health) fn ticket_origin(id: &TicketId, device: &Device, terms: Option<&TicketTerms>) -> Origin {
-    origin(id.region(), device, terms.map_or(0, |terms| terms.policy_version), terms.and_then(|terms| terms.trial))
+    let policy_version = terms.map_or(0, |terms| terms.policy_version);
+    Origin { ticket: id.0.into(), ..origin(id.region(), device, policy_version, terms.and_then(|terms| terms.trial)) }
 }
 
 /// `is_candidate` is `None` outside a rollout.
 pub(crate) fn cohort(is_candidate: Option<bool>) -> Cohort {
     is_candidate.map_or(Cohort::None, |is_candidate| if is_candidate { Cohort::Candidate } else { Cohort::Control })
-}
-
-/// Updates the metrics. App versions are left out, because a series that a client invents would never go away.
-fn export(key: &SegmentKey, observation: Observation) {
-    let segment = |mut labels: Vec<::metrics::Label>| {
-        let cohort = match key.cohort() {
-            Cohort::None => "none",
-            Cohort::Candidate => "candidate",
-            Cohort::Control => "control",
-        };
-        labels.push(::metrics::Label::new("region", key.region().to_owned()));
-        labels.push(::metrics::Label::new("platform", common_platform(key.platform())));
-        labels.push(::metrics::Label::new("cohort", cohort));
-        labels
-    };
-    let cause = |stage: Stage, reason: &'static str| {
-        vec![::metrics::Label::new("stage", stage_name(stage)), ::metrics::Label::new("reason", reason)]
-    };
-    let step = |step: &'static str| (metrics::PAIRING_STEPS, segment(vec![::metrics::Label::new("step", step)]));
-    let (name, labels) = match observation {
-        Observation::Opened => step("opened"),
-        Observation::OpenedByCode | Observation::ScanDue => return,
-        Observation::Scanned => step("scanned"),
-        Observation::Approved => step("approved"),
-        Observation::Linked => step("linked"),
-        Observation::HistoryBegun => step("history_begun"),
-        Observation::HistoryComplete => step("history_complete"),
-        Observation::Failed(stage, reason) => (metrics::PAIRING_FAILURES, segment(cause(stage, reason))),
-        Observation::Unfinished(stage, reason) => (metrics::PAIRING_UNFINISHED, segment(cause(stage, reason))),
-        Observation::Declined(stage, reason) => (metrics::PAIRING_DECLINED, cause(stage, reason)),
-        Observation::Latency { stage, ms } => {
-            let histogram = ::metrics::histogram!(metrics::PAIRING_STAGE_SECONDS, "stage" => stage_name(stage));
-            return histogram.record(metrics::seconds(ms));
-        }
-    };
-    ::metrics::counter!(name, labels).increment(1);
-}
-
-fn stage_name(stage: Stage) -> &'static str {
-    match stage {
-        Stage::Unknown => "unknown",
-        Stage::Open => "open",
-        Stage::Scan => "scan",
-        Stage::Approve => "approve",
-        Stage::Link => "link",
-        Stage::History => "history",
-        Stage::Session => "session",
-    }
 }

@@ -27,6 +27,7 @@ use super::callers::Callers;
 use super::calls::{Call, attribute};
 use super::classify::Class;
 use super::counts::{Counts, ticket_origin};
+use super::handoffs::count_handoff;
 use super::ticket_reads::{Tickets, read_tickets};
 use crate::health::ticket_log::TicketLog;
 
@@ -271,8 +272,12 @@ impl Endings {
                 Deferred::Refusal(call, failure) => attribute(self, shards, &call, ticket, &failure),
                 Deferred::Handoff(id, origin, observations) => {
                     let known = ticket.map(|it| ticket_origin(&id, &it.requester.device, it.terms.as_ref()));
-                    let Origin { home, approver, sources, .. } = origin.clone();
-                    self.counts.count(&Origin { home, approver, sources, ..known.unwrap_or(origin) }, &observations);
+                    let Origin { home, approver, sources, labels, .. } = origin.clone();
+                    count_handoff(
+                        &self.counts,
+                        &Origin { home, approver, sources, labels, ..known.unwrap_or(origin) },
+                        &observations,
+                    );
                 }
             }
         }

@@ -2,16 +2,18 @@
 
 use kindred_core::id::ShardId;
 use kindred_core::model::Rejection;
-use kindred_core::state_machine::events::{Event, TicketEvent, TicketStep};
+use kindred_core::state_machine::events::{Event, Link, TicketEvent, TicketStep};
+use kindred_health::limits::RELINK_MS;
 use kindred_health::recorder::Observation;
 use kindred_health::snapshot::Stage;
+use kindred_health::steps::{REPEATED_LINK, Step, StepResult};
 use kindred_wire::reason::Reason;
 use kindred_wire::routing::health::Origin;
 use kindred_wire::status::Failure;
 
 use super::classify::{Class, classify};
-use super::counts::{Counts, ticket_origin};
-use super::endings::{device_attempt, ending, hash};
+use super::counts::{Counts, origin, ticket_origin};
+use super::endings::{device_attempt, ending};
 use super::sessions::count_sign_out;
 use crate::health::monitor::Monitor;
 
@@ -21,15 +23,42 @@ pub(in crate::health) fn count_event(monitor: &Monitor, shard: ShardId, event: &
         Event::Ticket(event) => count_ticket(monitor, event, is_proposer),
         Event::HandoffBegan { companion, is_first } => monitor.handoffs.began(shard, companion, *is_first, is_proposer),
         Event::HandoffEnded(end) => monitor.handoffs.ended(shard, end, is_proposer),
-        Event::Linked(companion) if is_proposer => monitor.handoffs.linked(shard, companion),
+        Event::Linked(link) if is_proposer => count_link(monitor, shard, link),
         Event::SignedOut(sign_out) if is_proposer => count_sign_out(monitor, sign_out),
         Event::Linked(_) | Event::SignedOut(_) => {}
     }
 }
 
+fn count_link(monitor: &Monitor, shard: ShardId, link: &Link) {
+    monitor.handoffs.linked(shard, &link.companion);
+    let (Some(ticket), Some(shards)) = (link.ticket, monitor.shards.upgrade()) else { return };
+    let is_repeat = link.lookalike_age_ms.is_some_and(|age_ms| age_ms < RELINK_MS);
+    let result = if is_repeat { StepResult::Lost(REPEATED_LINK) } else { StepResult::Succeeded(None) };
+    let home = shards.map().home(shard).map(|home| home.0.into());
+    let origin =
+        Origin { home, ticket: ticket.0.into(), ..origin(ticket.region(), &link.device, link.policy_version, None) };
+    let counts = monitor.counts.clone();
+    let account = link.companion.account.clone();
+    monitor.callers.when_known(ticket.0, move |caller| {
+        counts.count(&caller.describe(origin, account.as_bytes()), &[Observation::Step(Step::StayLinked, result)]);
+    });
+}
+
+/// What a ticket's step means for the wait after its scan.
+fn answer(step: &TicketStep) -> Option<StepResult> {
+    match step {
+        TicketStep::Approved { since_scan_ms } => Some(StepResult::Succeeded(Some(*since_scan_ms))),
+        TicketStep::Ended { reason: Rejection::TicketCancelled, .. } => {
+            Some(StepResult::Lost(Reason::TicketCancelled.name()))
+        }
+        TicketStep::Ended { .. } => Some(StepResult::Succeeded(None)),
+        _ => None,
+    }
+}
+
 fn count_ticket(monitor: &Monitor, event: &TicketEvent, is_proposer: bool) {
     let counts = &monitor.counts;
-    let scan = || hash(&[b"scan", event.ticket.as_bytes()]);
+    answer(&event.step).into_iter().for_each(|result| counts.count_answer(event.ticket, result));
     // An unfinished scan counts on the node that counted the scan, even after a change of leader. Otherwise a node
     // that restarts would take away the scans and leave their failures.
     let unfinished = match &event.step {
@@ -39,21 +68,24 @@ fn count_ticket(monitor: &Monitor, event: &TicketEvent, is_proposer: bool) {
         }
         _ => None,
     };
-    let unfinished = unfinished.filter(|_| counts.is_own_scan(scan()));
+    let unfinished = unfinished.filter(|_| counts.is_own_scan(event.ticket));
     if !is_proposer && unfinished.is_none() {
         return;
     }
     let origin = ticket_origin(&event.ticket, &event.device, event.terms.as_ref());
     let Some(approver) = event.approver.clone() else { return count_step(counts, origin, event) };
     if matches!(event.step, TicketStep::Scanned { .. }) {
-        counts.add_own_scan(scan());
+        counts.add_own_scan(event.ticket, event.ttl_ms);
+        // The account's leader counts the handoff.
+        if let (Some(opener), Some(shards)) = (counts.openers.get(&event.ticket.0), monitor.shards.upgrade()) {
+            counts.openers.forward(event.ticket.0, &opener, &[shards.map().account(approver.home, &approver.account)]);
+        }
     }
     let counts = counts.clone();
     let event = event.clone();
     monitor.callers.when_known(event.ticket.0, move |caller| {
         let home = Some(approver.home.0.into());
-        let sources = caller.sources(approver.account.as_bytes());
-        let origin = Origin { home, approver: caller.app.clone(), sources, ..origin };
+        let origin = Origin { home, ..caller.describe(origin, approver.account.as_bytes()) };
         // A scan and its failure both count at the deadline, so that every window has both or neither.
         if let Some(reason) = unfinished {
             counts.count_after(event.ttl_ms, &origin, &[Observation::Unfinished(Stage::Approve, reason.name())]);
@@ -88,5 +120,7 @@ fn count_step(counts: &Counts, origin: Origin, event: &TicketEvent) {
             return;
         }
     };
-    counts.count(&origin, &[observation, Observation::Latency { stage, ms }]);
+    // The funnel's later latencies include earlier steps.
+    let success = Observation::Step(Step::of_stage(stage), StepResult::Succeeded((stage == Stage::Scan).then_some(ms)));
+    counts.count(&origin, &[observation, Observation::Latency { stage, ms }, success]);
 }

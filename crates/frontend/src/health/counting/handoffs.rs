@@ -1,4 +1,4 @@
-//! Counts handoffs, and finds those that have not begun or have stalled.
+//! Counts handoffs, and finds those that have not begun, have stalled or are too slow.
 //!
 //! A stall is not an event, so the node that proposed a link or a handoff keeps reading it from its own replica. If
 //! that node stops, the handoffs that it followed are not counted as stalled.
@@ -8,15 +8,16 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use kindred_core::handoff::query::{HandoffsAnswer, Selector};
-use kindred_core::handoff::{SESSION_ENDED, Side, State};
+use kindred_core::handoff::{Handoff, SESSION_ENDED, Side, State};
 use kindred_core::id::{AccountId, SessionId, ShardId, TicketId};
 use kindred_core::limits::HANDOFF_FIRST_HEARTBEAT_MS;
 use kindred_core::state_machine::events::{Companion, HandoffEnd};
 use kindred_core::state_machine::query::{Answer, Query, SessionStatus};
-use kindred_health::limits::FOLLOWED_MAX;
+use kindred_health::limits::{FOLLOWED_MAX, HISTORY_DEADLINE_MS};
 use kindred_health::outcome::SKIPPED;
 use kindred_health::recorder::Observation;
 use kindred_health::snapshot::Stage;
+use kindred_health::steps::{NOT_BEGUN, Step, StepResult, TOO_SLOW};
 use kindred_wire::routing::health::Origin;
 use kindred_wire::shards::Shards;
 use parking_lot::Mutex;
@@ -31,6 +32,9 @@ const CHECK_INTERVAL_MS: u64 = 1_000;
 /// Reads after which the task lets others run.
 const READS_PER_TURN: usize = 64;
 
+/// Time after which the pace of a handoff is judged, or twice that before its first chunk.
+const PACE_KNOWN_MS: u64 = 30_000;
+
 type Key = (AccountId, SessionId);
 
 #[derive(Clone, Copy)]
@@ -42,6 +46,8 @@ struct Followed {
     progress: Option<(u64, u64)>,
     /// Whether a stall has been counted.
     is_counted: bool,
+    /// Whether its user has been counted as lost. A late end is then no success.
+    is_lost: bool,
 }
 
 #[derive(Default)]
@@ -89,13 +95,13 @@ impl Handoffs {
     }
 
     pub(super) fn linked(self: &Arc<Self>, shard: ShardId, companion: &Companion) {
-        self.follow(shard, companion, HANDOFF_FIRST_HEARTBEAT_MS, false);
+        self.follow(shard, companion, HANDOFF_FIRST_HEARTBEAT_MS, None);
     }
 
     pub(super) fn began(self: &Arc<Self>, shard: ShardId, companion: &Companion, is_first: bool, is_proposer: bool) {
         let earlier = self.schedule.lock().take(&key(companion));
         if is_proposer {
-            self.follow(shard, companion, CHECK_INTERVAL_MS, earlier.is_some_and(|earlier| earlier.is_counted));
+            self.follow(shard, companion, CHECK_INTERVAL_MS, earlier);
         }
         if is_proposer && is_first {
             self.count(shard, &key(companion), vec![Observation::HistoryBegun]);
@@ -105,7 +111,7 @@ impl Handoffs {
     pub(super) fn ended(&self, shard: ShardId, end: &HandoffEnd, is_proposer: bool) {
         let followed = self.schedule.lock().take(&key(&end.companion));
         let declined = |reason| Observation::Declined(Stage::History, reason);
-        let observations = match &end.state {
+        let mut observations = match &end.state {
             State::Expired(stall) if followed.is_some_and(|followed| !followed.is_counted) => {
                 vec![failed(stall.map_or("EXPIRED", |stall| stalled_by(stall.owner)))]
             }
@@ -119,13 +125,22 @@ impl Handoffs {
             State::Failed { by: Side::Source, .. } => vec![failed("SOURCE_FAILED")],
             State::Failed { by: Side::Companion, .. } => vec![failed("COMPANION_FAILED")],
         };
+        if followed.is_none_or(|followed| !followed.is_lost) {
+            let result = match observations[0] {
+                Observation::Failed(_, reason) | Observation::Declined(_, reason) => StepResult::Lost(reason),
+                _ => StepResult::Succeeded(Some(end.took_ms)),
+            };
+            observations.push(Observation::Step(Step::History, result));
+        }
         self.count(shard, &key(&end.companion), observations);
     }
 
-    fn follow(self: &Arc<Self>, shard: ShardId, companion: &Companion, after_ms: u64, is_counted: bool) {
+    fn follow(self: &Arc<Self>, shard: ShardId, companion: &Companion, after_ms: u64, earlier: Option<Followed>) {
+        let is_counted = earlier.is_some_and(|earlier| earlier.is_counted);
+        let is_lost = earlier.is_some_and(|earlier| earlier.is_lost);
         let due_ms = self.counts.now_ms() + after_ms;
         let mut schedule = self.schedule.lock();
-        schedule.put(key(companion), Followed { shard, due_ms, progress: None, is_counted });
+        schedule.put(key(companion), Followed { shard, due_ms, progress: None, is_counted, is_lost });
         if let Ok(runtime) = tokio::runtime::Handle::try_current()
             && !std::mem::replace(&mut schedule.is_running, true)
         {
@@ -156,11 +171,11 @@ impl Handoffs {
         let Some((due_ms, key)) = next else { return false };
         let Some(mut followed) = self.schedule.lock().followed.get(&key).copied() else { return true };
         let read = shards.query_applied(followed.shard, &Query::Handoffs(key.0.clone(), Selector::To(key.1)));
-        let (wait_ms, finding) = match read.map(|read| read.answer) {
+        let (wait_ms, findings) = match read.map(|read| read.answer) {
             Some(Answer::Handoffs(answer)) => judge(&answer, key.1, &mut followed),
             // Without a leader no heartbeat is recorded, so silence proves nothing.
-            None if shards.has_replica(followed.shard) => (Some(HANDOFF_FIRST_HEARTBEAT_MS), None),
-            _ => (None, None),
+            None if shards.has_replica(followed.shard) => (Some(HANDOFF_FIRST_HEARTBEAT_MS), Vec::new()),
+            _ => (None, Vec::new()),
         };
         let mut schedule = self.schedule.lock();
         // An entry may have been applied since the read.
@@ -172,9 +187,10 @@ impl Handoffs {
             None => _ = schedule.take(&key),
         }
         drop(schedule);
-        let ticket = finding.and_then(|finding| self.count(followed.shard, &key, vec![finding]));
+        let is_stuck = findings.contains(&failed(NO_PROGRESS));
+        let ticket = if findings.is_empty() { None } else { self.count(followed.shard, &key, findings) };
         if let Some((ticket, (progress, _))) = ticket.zip(followed.progress)
-            && finding == Some(failed(NO_PROGRESS))
+            && is_stuck
         {
             self.tickets.note_stuck(ticket, &key.0, progress);
         }
@@ -188,7 +204,7 @@ impl Handoffs {
         let origin = Origin { home: shards.map().home(shard).map(|home| home.0.into()), ..origin };
         // A new primary has no ticket, but may get history too.
         let Some(id) = id else {
-            self.counts.count(&origin, &observations);
+            count_handoff(&self.counts, &origin, &observations);
             return None;
         };
         let counts = self.counts.clone();
@@ -196,29 +212,42 @@ impl Handoffs {
         let account = key.0.clone();
         let is_remote = is_remote(shards.as_ref(), &id);
         self.callers.when_known(id.0, move |caller| {
-            let origin = Origin { approver: caller.app.clone(), sources: caller.sources(account.as_bytes()), ..origin };
+            let origin = Origin { ticket: id.0.into(), ..caller.describe(origin, account.as_bytes()) };
             match is_remote {
                 true => endings.defer(Deferred::Handoff(id, origin, observations)),
-                false => counts.count(&origin, &observations),
+                false => count_handoff(&counts, &origin, &observations),
             }
         });
         Some(id)
     }
 }
 
+pub(super) fn count_handoff(counts: &Counts, origin: &Origin, observations: &[Observation]) {
+    counts.count(origin, observations);
+    // A handoff that has not begun is counted this late, and every window must have both kinds or neither.
+    if observations.contains(&Observation::HistoryBegun) {
+        let begun = Observation::Step(Step::HistoryStart, StepResult::Succeeded(None));
+        counts.count_after(HANDOFF_FIRST_HEARTBEAT_MS, origin, &[begun]);
+    }
+}
+
 const NO_PROGRESS: &str = "NO_PROGRESS";
 
 /// Returns the time until the next read, if one is needed, and what there is to count.
-fn judge(answer: &HandoffsAnswer, session: SessionId, followed: &mut Followed) -> (Option<u64>, Option<Observation>) {
+fn judge(answer: &HandoffsAnswer, session: SessionId, followed: &mut Followed) -> (Option<u64>, Vec<Observation>) {
     let Some(handoff) = answer.handoffs.first() else {
         let is_live = answer.account.live_sessions().any(|live| live.id == session);
-        return (None, is_live.then_some(Observation::Unfinished(Stage::History, "NOT_BEGUN")));
+        let lost = Observation::Step(Step::HistoryStart, StepResult::Lost(NOT_BEGUN));
+        return (
+            None,
+            if is_live { vec![Observation::Unfinished(Stage::History, NOT_BEGUN), lost] } else { Vec::new() },
+        );
     };
     let now_ms = answer.committed_ms;
     let stall_ms = handoff.timeouts.stall_ms;
     if !handoff.is_open() || followed.is_counted || answer.is_read_only {
         followed.progress = None;
-        return (handoff.is_open().then_some(stall_ms), None);
+        return (handoff.is_open().then_some(stall_ms), Vec::new());
     }
     let progress = u64::from(handoff.chunks_sent) + u64::from(handoff.chunks_acked);
     let (_, since_ms) =
@@ -227,7 +256,20 @@ fn judge(answer: &HandoffsAnswer, session: SessionId, followed: &mut Followed) -
     let reason = handoff.stall(now_ms).map(|stall| stalled_by(stall.owner)).or(is_stuck.then_some(NO_PROGRESS));
     followed.is_counted = reason.is_some();
     let until_silent_ms = handoff.next_stall_ms(now_ms).map_or(u64::MAX, |at_ms| at_ms - now_ms);
-    (Some(until_silent_ms.min(stall_ms / 4)), reason.map(failed))
+    let loss = reason.or(is_too_slow(handoff, now_ms).then_some(TOO_SLOW)).filter(|_| !followed.is_lost);
+    followed.is_lost |= loss.is_some();
+    let loss = loss.map(|reason| Observation::Step(Step::History, StepResult::Lost(reason)));
+    (Some(until_silent_ms.min(stall_ms / 4).min(PACE_KNOWN_MS)), reason.map(failed).into_iter().chain(loss).collect())
+}
+
+/// Whether an open handoff will miss its deadline at its pace so far, even if its next chunk arrives now.
+fn is_too_slow(handoff: &Handoff, now_ms: u64) -> bool {
+    let total_ms = handoff.timeouts.total_ms;
+    let elapsed_ms = now_ms.saturating_add(total_ms).saturating_sub(handoff.due_ms);
+    let projected_ms =
+        elapsed_ms.saturating_mul(handoff.manifest.chunks.into()) / (u64::from(handoff.chunks_acked) + 1);
+    let known_ms = if handoff.chunks_acked == 0 { 2 * PACE_KNOWN_MS } else { PACE_KNOWN_MS };
+    elapsed_ms >= known_ms && projected_ms > HISTORY_DEADLINE_MS.min(total_ms)
 }
 
 fn key(companion: &Companion) -> Key {

@@ -14,6 +14,7 @@ mod classify;
 pub(crate) mod counts;
 pub(super) mod endings;
 pub(super) mod events;
+mod export;
 pub(super) mod handoffs;
 pub(crate) mod sessions;
 mod ticket_reads;

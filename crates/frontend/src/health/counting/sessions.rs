@@ -1,15 +1,18 @@
-//! Counts renewals and sign-outs, by the app of the device that acted.
+//! Counts sign-ins, renewals and sign-outs, by the app of the device that acted.
 
 use std::sync::Arc;
 
 use kindred_core::id::{AccountId, ShardId};
 use kindred_core::state_machine::events::SignOut;
+use kindred_health::diagnosis::Report;
 use kindred_health::recorder::OPERATOR;
 use kindred_health::snapshot::{SessionCount, SessionEvent};
 use kindred_health::sources::Sources;
+use kindred_health::steps::{Labels, Step, StepResult, labels};
 use kindred_wire::app::App;
 use kindred_wire::convert;
-use kindred_wire::pb::session::v1::{DeviceProof, RenewTokenReply};
+use kindred_wire::labels::PROBE_PLATFORM;
+use kindred_wire::pb::session::v1::{Device, DeviceProof, RenewTokenReply};
 use kindred_wire::reason::Reason;
 use kindred_wire::status::Failure;
 use tonic::metadata::MetadataMap;
@@ -25,29 +28,40 @@ pub(crate) struct SessionCall {
     account: Option<AccountId>,
     session: u64,
     request: Option<Subject>,
+    started_ms: u64,
 }
 
 impl SessionCall {
     pub(crate) fn new(monitor: &Arc<Monitor>, metadata: &MetadataMap, proof: Option<&DeviceProof>) -> Self {
         Self {
             monitor: monitor.clone(),
-            caller: Caller::of(metadata),
+            caller: Caller::new(metadata, &monitor.labels(metadata, "")),
+            started_ms: monitor.counts.now_ms(),
             account: proof.and_then(|proof| AccountId::new(&proof.account)),
             session: proof.map_or(0, |proof| hash(&[b"session", &proof.session])),
             request: proof.and_then(|proof| proof.request_id[..].try_into().ok()),
         }
     }
 
-    pub(crate) fn count_renewal(self, result: Result<&RenewTokenReply, &Failure>) {
-        let (counts, Some(account)) = (&self.monitor.counts, &self.account) else { return };
+    /// Names the device that signs in, and its account if the proof does not.
+    pub(crate) fn of_device(mut self, device: Option<&Device>, account: &[u8]) -> Self {
+        self.caller.app = self.caller.app.or_else(|| device.map(app_of));
+        Self { account: self.account.or_else(|| AccountId::new(account)), ..self }
+    }
+
+    /// Counts a registration or the start of an account recovery, and returns its result.
+    pub(crate) fn count_sign_in<T>(self, result: Result<T, Failure>) -> Result<T, Failure> {
+        self.count(Step::SignIn, result.as_ref().err());
+        result
+    }
+
+    pub(crate) fn count_renewal(mut self, result: Result<&RenewTokenReply, &Failure>) {
+        let linked_as = || result.ok()?.session.as_ref()?.device.as_ref().map(app_of);
+        self.caller.app = self.caller.app.or_else(linked_as);
+        self.count(Step::Connect, result.err());
+        let (counts, Some(account), false) = (&self.monitor.counts, &self.account, self.is_probe()) else { return };
         match result {
-            Ok(reply) => {
-                let linked_as = || {
-                    let device = reply.session.as_ref()?.device.as_ref()?;
-                    Some(App { platform: device.platform.clone(), version: device.app_version.clone() })
-                };
-                counts.count_session(one(SessionEvent::Renewed, "", self.caller.app.or_else(linked_as), &[]));
-            }
+            Ok(_) => counts.count_session(one(SessionEvent::Renewed, "", self.caller.app, &[])),
             // The other refusals pass, or are facts about the session.
             Err(Failure { reason: reason @ (Reason::ProofInvalid | Reason::InvalidRequest), .. }) => {
                 if counts.is_first_lately(self.session) {
@@ -59,6 +73,44 @@ impl SessionCall {
         }
     }
 
+    fn is_probe(&self) -> bool {
+        self.caller.app.as_ref().is_some_and(|app| app.platform == PROBE_PLATFORM)
+    }
+
+    fn count(&self, step: Step, failure: Option<&Failure>) {
+        let counts = &self.monitor.counts;
+        let (Some(account), Some(shards), false) = (&self.account, self.monitor.shards.upgrade(), self.is_probe())
+        else {
+            return;
+        };
+        let result = match failure {
+            None => StepResult::Succeeded(Some(counts.now_ms().saturating_sub(self.started_ms))),
+            // Steps of the protocol, and the end of a session, which is counted where it commits.
+            Some(Failure {
+                reason: Reason::NonceStale | Reason::EpochChanged | Reason::AccountExists | Reason::SignedOut,
+                ..
+            }) => return,
+            Some(it) if it.retry_after_ms.is_some() && !counts.has_lasted(hash(&[b"retry", account.as_bytes()])) => {
+                return;
+            }
+            Some(failure) => StepResult::Lost(failure.reason.name()),
+        };
+        let mut labels = app_labels(self.caller.app.as_ref());
+        shards
+            .map()
+            .regions
+            .get(usize::from(shards.region().0))
+            .into_iter()
+            .for_each(|it| labels.push(labels::REGION, &it.name));
+        labels.append(&self.caller.labels);
+        counts.count_step(
+            &labels,
+            step,
+            result,
+            &failure.map(|_| self.caller.sources(account.as_bytes())).unwrap_or_default(),
+        );
+    }
+
     /// Names the caller of an unlink that has succeeded. `shard` finds the shard of its account.
     pub(crate) fn announce_unlink(self, shard: impl FnOnce(&AccountId) -> Option<ShardId>) {
         if let Some((account, request)) = self.account.zip(self.request) {
@@ -67,7 +119,15 @@ impl SessionCall {
     }
 }
 
-pub(super) fn count_sign_out(monitor: &Monitor, SignOut { account, reason, command, actor }: &SignOut) {
+pub(super) fn count_sign_out(monitor: &Monitor, sign_out: &SignOut) {
+    let SignOut { account, reason, command, actor, operator, device } = sign_out;
+    if device.platform == PROBE_PLATFORM {
+        return;
+    }
+    let backend = operator.as_ref().and_then(|name| name.strip_prefix("backend:")?.split(':').next());
+    let signed_out =
+        [(labels::SIGNED_OUT_PLATFORM, &*device.platform), (labels::SIGNED_OUT_APP_VERSION, &device.app_version)];
+    let mut labels: Labels = signed_out.into_iter().chain(backend.map(|name| (labels::BACKEND, name))).collect();
     let counts = monitor.counts.clone();
     let reason = convert::end_reason(*reason).as_str_name();
     counts.count_sign_out(reason);
@@ -78,9 +138,29 @@ pub(super) fn count_sign_out(monitor: &Monitor, SignOut { account, reason, comma
     let count = move |caller: &Caller| {
         let app = caller.app.clone().unwrap_or(linked_as);
         let sources = caller.sources(account.as_bytes());
+        labels.append(app_labels(Some(&app)).as_str());
+        labels.append(&caller.labels);
+        counts.count_step(&labels, Step::SignOut, StepResult::Lost(reason), &sources);
         counts.count_session(one(SessionEvent::SignedOut, reason, Some(app), &sources));
     };
     if is_by_device { monitor.callers.when_known(command.0, count) } else { count(&Caller::default()) }
+}
+
+/// Counts what a client has told Diagnose. Without an address, its retries could not be told from other users.
+pub(crate) fn count_report(monitor: &Monitor, metadata: &MetadataMap, report: &Report, details: &Labels) {
+    if let Some((error, address)) = report.counted_error().zip(Caller::new(metadata, details).address) {
+        let mut labels = report.counted_labels();
+        labels.append(details.as_str());
+        monitor.counts.count_step(&labels, Step::of_stage(report.stage), StepResult::Reported(error), &[address]);
+    }
+}
+
+fn app_of(device: &Device) -> App {
+    App { platform: device.platform.clone(), version: device.app_version.clone() }
+}
+
+fn app_labels(app: Option<&App>) -> Labels {
+    app.into_iter().flat_map(|app| [(labels::APP_VERSION, &*app.version), (labels::PLATFORM, &app.platform)]).collect()
 }
 
 fn one(event: SessionEvent, reason: &str, app: Option<App>, sources: &[u32]) -> SessionCount {

@@ -463,6 +463,14 @@ impl Action for admin::OpenIncidentRequest {
     }
 }
 
+impl Action for admin::UpdateIncidentRequest {
+    type Reply = admin::UpdateIncidentReply;
+
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject::default().with(format!("incident={} message={}", self.id, self.message)))
+    }
+}
+
 impl Action for admin::CloseIncidentRequest {
     type Reply = admin::CloseIncidentReply;
 

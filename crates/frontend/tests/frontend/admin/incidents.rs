@@ -1,11 +1,12 @@
 //! What incident mode refuses, and what it must not.
 
-use kindred_client::{AccountRecoveryProgress, Client, LinkedDevice, Operator};
+use kindred_client::{AccountRecoveryProgress, Client, LinkedDevice, Operator, Qr};
+use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::limits::{COMPANION_IDLE_MS, IDLE_WARNINGS_MS};
-use kindred_core::model::Device as DeviceInfo;
+use kindred_core::model::{Device as DeviceInfo, Requester};
 use kindred_wire::convert::raw;
 use kindred_wire::pb::admin::v1::swept_session::What;
-use kindred_wire::pb::admin::v1::{CloseIncidentRequest, NamedSession, OpenIncidentRequest};
+use kindred_wire::pb::admin::v1::{CloseIncidentRequest, NamedSession, OpenIncidentRequest, UpdateIncidentRequest};
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::ShardError;
 use kindred_wire::status::metadata;
@@ -129,4 +130,57 @@ async fn incident_needs_a_finalized_upgrade() {
     cluster.groups.undo_finalization();
     let error = cluster.client(&[OPS]).open_incident(open_request(&cluster, "")).await.unwrap_err();
     assert!(error.to_string().contains("kindred ctl upgrade finalize"), "{error}");
+}
+
+fn update_request(cluster: &Cluster, id: u64, message: &str) -> UpdateIncidentRequest {
+    UpdateIncidentRequest { request_id: raw(cluster.request().as_bytes()), id, message: message.into() }
+}
+
+#[tokio::test]
+async fn update_is_posted_once_and_is_public_while_its_incident_is_open() {
+    let cluster = Cluster::start().await;
+    let operator = cluster.client(&[OPS]);
+    let public = async || {
+        cluster.advance(5_000);
+        let updates = cluster.client(&["west"]).health_summary().await.unwrap().incident_updates;
+        Vec::from_iter(updates.into_iter().map(|update| update.message))
+    };
+    let id = open(&cluster, "").await;
+    cluster.groups.fail_submits(cluster.groups.all()[0], &[(FailAt::After, ShardError::OutcomeUnknown)]);
+    // The second leader's clock is behind.
+    for (wall_ms, message) in [(9_000, "Found"), (8_000, "Fixed")] {
+        cluster.groups.set_wall_ms(wall_ms);
+        operator.update_incident(update_request(&cluster, id, message)).await.unwrap();
+    }
+    assert_eq!(public().await, ["Fixed", "Found"]);
+    let close = CloseIncidentRequest { request_id: raw(cluster.request().as_bytes()), id, note: String::new() };
+    operator.close_incident(close).await.unwrap();
+    assert!(public().await.is_empty());
+    let listed = operator.get_linking().await.unwrap().incident_updates.into_iter().filter_map(|it| it.event);
+    assert_eq!(
+        Vec::from_iter(listed.map(|it| format!("{}: {}", it.operator, it.note))),
+        ["root: Found", "root: Fixed"]
+    );
+}
+
+#[tokio::test]
+async fn update_needs_cluster_version_4() {
+    let cluster = Cluster::start().await;
+    cluster.groups.set_cluster_version(ClusterVersion(3));
+    let id = open(&cluster, "").await;
+    let error = cluster.client(&[OPS]).update_incident(update_request(&cluster, id, "Found")).await.unwrap_err();
+    assert!(error.to_string().contains("kindred ctl upgrade finalize"), "{error}");
+}
+
+#[tokio::test]
+async fn scan_reports_an_incident_in_the_region_of_the_ticket_or_the_account() {
+    for (region, expected) in [("east", false), ("north", true), ("west", true), ("", true)] {
+        let (cluster, mut phone) = Cluster::with_account("west").await;
+        let north = cluster.client(&["north"]);
+        let opened = north.open(&cluster.device(), &Requester::default(), cluster.request()).await.unwrap();
+        open(&cluster, region).await;
+        let reference = Qr::parse(&opened.qr_payload).unwrap().reference;
+        let scanned = cluster.client(&["east"]).scan(&mut phone, &reference, cluster.request()).await.unwrap();
+        assert_eq!(scanned.is_during_incident, expected, "{region}");
+    }
 }

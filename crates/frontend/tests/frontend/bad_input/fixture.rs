@@ -153,7 +153,9 @@ impl Fixture {
             "kindred.pairing.v1.Pairing" => pairing_calls::request(self, name, case),
             "kindred.session.v1.Nonces" => super::nonces::request(case),
             "kindred.session.v1.Session" => session_calls::request(self, name, case),
-            "kindred.status.v1.Inspection" | "kindred.status.v1.Status" => super::status::request(self, name, case),
+            "kindred.status.v1.Gateways" | "kindred.status.v1.Inspection" | "kindred.status.v1.Status" => {
+                super::status::request(self, name, case)
+            }
             _ => panic!("no request builder for {method}"),
         }
     }

@@ -38,14 +38,17 @@ pub fn request(fixture: &Fixture, name: &str, case: Case) -> Vec<u8> {
         "OpenIncident" => {
             pb::OpenIncidentRequest { request_id, region, message: text, tickets_per_second: 0 }.encode_to_vec()
         }
-        "CloseIncident" => {
+        "CloseIncident" | "UpdateIncident" => {
             fixture.cluster.groups.change_linking(LinkingStep::OpenIncident {
                 request: RequestId([2; 16]),
                 region: Some(RegionIndex(0)),
                 message: "Linking is slow".into(),
                 tickets_per_second: 10,
             });
-            pb::CloseIncidentRequest { request_id, id: 1, note: text }.encode_to_vec()
+            match name {
+                "CloseIncident" => pb::CloseIncidentRequest { request_id, id: 1, note: text }.encode_to_vec(),
+                _ => pb::UpdateIncidentRequest { request_id, id: 1, message: text }.encode_to_vec(),
+            }
         }
         _ => panic!("no request builder for {name}"),
     }

@@ -18,6 +18,15 @@ pub fn request(fixture: &Fixture, name: &str, case: Case) -> Vec<u8> {
             pb::GetHistoryRequest { window_seconds, until_ms: 0 }.encode_to_vec()
         }
         "GetPairings" => pb::GetPairingsRequest { account: target_account(fixture, case) }.encode_to_vec(),
+        "ListGateways" => pb::ListGatewaysRequest {}.encode_to_vec(),
+        "ReportGateway" => {
+            let name = "g".repeat(if case == Case::Oversized { 65 } else { 8 });
+            let step = if case == Case::UnknownEnum { 99 } else { pb::Step::Connect.into() };
+            let steps = vec![pb::StepCount { step, succeeded: 1, ..Default::default() }];
+            let groups = vec![pb::UserGroup { labels: String::new(), steps }];
+            let report = Some(pb::GatewayReport { name, ..Default::default() });
+            pb::ReportGatewayRequest { report, groups, is_resent: false }.encode_to_vec()
+        }
         "GetSummary" => pb::GetSummaryRequest {}.encode_to_vec(),
         "Diagnose" => pb::DiagnoseRequest {
             stage: if case == Case::UnknownEnum { 99 } else { pb::Stage::Scan.into() },

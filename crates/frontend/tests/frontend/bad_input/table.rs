@@ -470,6 +470,11 @@ pub const TABLE: &[Row] = &[
         own: &[(C::Oversized, Field("note")), (C::UnknownEnum, Field("action"))],
     },
     Row {
+        method: "kindred.admin.v1.Linking/UpdateIncident",
+        shared: &[OPERATOR, CLUSTER_WIDE, HAS_REQUEST_ID],
+        own: &[(C::Oversized, Field("message"))],
+    },
+    Row {
         method: "kindred.admin.v1.Linking/CloseIncident",
         shared: &[OPERATOR, CLUSTER_WIDE, HAS_REQUEST_ID],
         own: &[(C::Oversized, Field("note"))],
@@ -831,6 +836,22 @@ pub const TABLE: &[Row] = &[
             (C::Expired, Accepted("this RPC exists to explain ended sessions")),
             (C::WrongMethod, NO_PROOF),
             (C::ForeignAccount, refused(Reason::SessionUnknown)),
+        ],
+    },
+    Row {
+        method: "kindred.status.v1.Gateways/ListGateways",
+        shared: &[OPERATOR, CLUSTER_WIDE, FIELDLESS],
+        own: &[(C::Deadline, NotApplicable("it queries no shard"))],
+    },
+    Row {
+        method: "kindred.status.v1.Gateways/ReportGateway",
+        shared: &[GATEWAY, CLUSTER_WIDE],
+        own: &[
+            (C::Empty, Field("report.name")),
+            (C::Oversized, Field("report.name")),
+            (C::WrongLength, NotApplicable("it has no bytes fields")),
+            (C::Deadline, NotApplicable("it queries no shard")),
+            (C::UnknownEnum, Accepted("a step of a later release is left out")),
         ],
     },
     Row { method: "kindred.status.v1.Inspection/GetHistory", shared: &[OPERATOR, CLUSTER_WIDE, WINDOW], own: &[] },

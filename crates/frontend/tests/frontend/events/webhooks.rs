@@ -7,6 +7,8 @@ use kindred_client::LinkedDevice;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::limits::EVENT_RETENTION_MS_DEFAULT;
 use kindred_frontend::WebhookEndpoint;
+use kindred_wire::convert::events::{is_fault_type, type_name};
+use kindred_wire::pb::events::v1::event::Kind;
 use kindred_wire::pb::events::v1::{Event, ResolveRefusedEventsRequest, WebhookStatus};
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::BoxFuture;
@@ -14,7 +16,12 @@ use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 use super::{label, labels};
-use crate::support::{Cluster, OPS, assert_advice};
+use crate::support::{Cluster, NODES, OPS, assert_advice};
+
+/// The endpoint that asks only for faults.
+const PAGER: &str = "pager";
+/// The endpoint that asks for faults too.
+const EVERYTHING: &str = "everything";
 
 #[derive(Clone, Copy)]
 enum Script {
@@ -36,6 +43,11 @@ impl Endpoint {
         Arc::new(Self { name, script: Mutex::new(script), accepted: Mutex::default() })
     }
 
+    /// Like [`Self::take`], but returns the types.
+    fn take_types(&self) -> Vec<&'static str> {
+        self.accepted.lock().drain(..).map(|event| type_name(&event.kind.unwrap())).collect()
+    }
+
     /// The labels of the events that it has accepted since the previous call.
     fn take(&self) -> String {
         labels(&std::mem::take(&mut *self.accepted.lock()))
@@ -45,6 +57,10 @@ impl Endpoint {
 impl WebhookEndpoint for Endpoint {
     fn name(&self) -> &str {
         self.name
+    }
+
+    fn wants(&self, type_name: &str) -> bool {
+        self.name == EVERYTHING || is_fault_type(type_name) == (self.name == PAGER)
     }
 
     fn deliver(&self, event: Event) -> BoxFuture<'_, Result<(), String>> {
@@ -93,6 +109,30 @@ impl Fixture {
         let mut phone = self.cluster.register(name, "west").await;
         self.cluster.link("north", &mut phone).await;
         phone
+    }
+
+    /// Opens a fault: 16 owners approve a link, and all are refused.
+    async fn refuse_approvals(&self) {
+        let client = self.cluster.no_retry("west");
+        for number in 0..16 {
+            let mut phone = self.cluster.register(&format!("user{number}"), "west").await;
+            let (_, approval) = self.cluster.open_and_scan("west", &mut phone).await;
+            client.unlink_others(&mut phone.clone(), self.cluster.request()).await.unwrap();
+            client.approve(&phone, &approval, self.cluster.request()).await.unwrap_err();
+        }
+    }
+
+    /// Passes time until the nodes have a record of a fault that is open, or that has ended. Returns its id.
+    async fn await_fault(&self, has_ended: bool) -> String {
+        let ops = self.cluster.client(&[OPS]);
+        for _ in 0..200 {
+            self.pass(5).await;
+            let faults = ops.health(60).await.unwrap().faults;
+            if let Some(fault) = faults.into_iter().find(|fault| (fault.ended_ms > 0) == has_ended) {
+                return fault.id;
+            }
+        }
+        panic!("no such fault was recorded");
     }
 
     async fn statuses(&self) -> Vec<WebhookStatus> {
@@ -270,4 +310,64 @@ async fn every_endpoint_is_told_of_a_restore_once() {
     f.cluster.groups.recover(f.cluster.groups.snapshot());
     assert_eq!(run(&endpoints).await, ["RolledBack"; 2]);
     assert_eq!(run(&endpoints).await, [""; 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn fault_reaches_the_endpoints_that_ask_for_it_once_despite_failures_and_leader_changes() {
+    let f = Fixture::new().await;
+    let scripts = [(PAGER, Script::Accept), (EVERYTHING, Script::Refuse("")), ("push", Script::Accept)];
+    let [pager, everything, push] = scripts.map(|(name, script)| Endpoint::new(name, script));
+    f.cluster.groups.set_sole_leader("c");
+    f.start("a", &push);
+    for node in ["a", "b"] {
+        f.start(node, &pager);
+        f.start(node, &everything);
+    }
+    f.refuse_approvals().await;
+    let id = f.await_fault(false).await;
+    f.cluster.groups.set_sole_leader("a");
+    f.pass(10).await;
+    assert_eq!(pager.take(), "", "duplicate records may not have merged yet");
+    f.pass(12).await;
+    let started = pager.accepted.lock()[0].clone();
+    assert!(matches!(&started.kind, Some(Kind::FaultStarted(it)) if it.id == id && it.users > 0), "{started:?}");
+
+    f.cluster.groups.set_sole_leader("b");
+    f.pass(5).await;
+    // A replay cannot read a fault from the log, so it must keep one that is undelivered.
+    f.cluster.client(&[OPS]).replay_webhook(EVERYTHING, 0).await.unwrap();
+    f.pass(3).await;
+    *everything.script.lock() = Script::Accept;
+    f.await_fault(true).await;
+    f.pass(10).await;
+    f.cluster.groups.set_sole_leader("a");
+    f.pass(10).await;
+    let expected = ["fault.started", "fault.updated", "fault.ended"];
+    assert_eq!(pager.take_types(), expected);
+    let (faults, others): (Vec<_>, Vec<_>) = everything.take_types().into_iter().partition(|it| is_fault_type(it));
+    assert_eq!(faults, expected);
+    assert_eq!(others, ["account.registered"; 16]);
+    assert_eq!(push.take_types(), others);
+}
+
+#[tokio::test(start_paused = true)]
+async fn fault_waits_for_cluster_version_4_and_ends_when_every_node_has_lost_its_record() {
+    let f = Fixture::new().await;
+    let pager = Endpoint::new(PAGER, Script::Accept);
+    f.refuse_approvals().await;
+    f.await_fault(false).await;
+    f.cluster.groups.set_cluster_version(ClusterVersion(3));
+    let task = f.start("a", &pager);
+    f.pass(22).await;
+    assert_eq!(pager.take(), "");
+    f.cluster.groups.set_cluster_version(ClusterVersion::FAULT_EVENTS);
+    f.pass(6).await;
+    assert_eq!(pager.take_types(), ["fault.started"]);
+
+    task.abort();
+    NODES.into_iter().for_each(|node| f.cluster.groups.disconnect(node));
+    f.start("a", &pager);
+    f.pass(70).await;
+    let events = pager.accepted.lock();
+    assert!(matches!(&events[..], [Event { kind: Some(Kind::FaultEnded(it)), .. }] if it.record_lost), "{events:?}");
 }

@@ -1,6 +1,7 @@
 //! The Status service, with four frontends. The north node, `a`, leads every shard.
 
 mod counts;
+mod gateways;
 mod public;
 mod ticket;
 

@@ -34,7 +34,7 @@ async fn the_summary_follows_the_traffic_and_is_cached_briefly() {
     attempt_links(&cluster, 10, "1.0").await;
     check(Condition::Operational, "working normally").await;
     roll_out(&cluster, requiring_version("2.0"));
-    attempt_links(&cluster, 16, "see evil.example").await;
+    attempt_links(&cluster, 30, "see evil.example").await;
     assert!(!check(Condition::Degraded, "Some attempts").await.is_partial);
 
     let request = cluster.request();
@@ -45,7 +45,7 @@ async fn the_summary_follows_the_traffic_and_is_cached_briefly() {
     cluster.advance(1_000);
     assert!(check(Condition::Degraded, "Some attempts").await.incidents.is_empty());
     cluster.advance(1_000);
-    let summary = check(Condition::Degraded, "1 of 4 servers did not report").await;
+    let summary = check(Condition::Degraded, "declared an incident").await;
     let incident = pb::IncidentNotice { id: 1, region: "east".into(), message: "We are on it".into() };
     assert_eq!((summary.is_partial, summary.incidents), (true, vec![incident]));
 }
@@ -74,9 +74,12 @@ async fn diagnose_names_a_fresh_fault_and_forgets_a_past_one() {
     let request = cluster.request();
     let action = kindred_core::linking::RolloutAction::RollBack;
     cluster.groups.change_linking(LinkingStep::Change { request, rollout: 1, action, note: String::new() });
-    pass(&cluster, 20_000).await;
+    pass(&cluster, 50_000).await;
     attempt_links(&cluster, 100, "1.0").await;
     assert_eq!(cause(&report).await, Cause::LocalNetwork);
+    assert_eq!(client.health_summary().await.unwrap().condition(), Condition::Degraded, "it is only recovering");
+    pass(&cluster, 120_000).await;
+    attempt_links(&cluster, 30, "1.0").await;
     assert_eq!(client.health_summary().await.unwrap().condition(), Condition::Operational);
 }
 

@@ -64,7 +64,12 @@ fn describe(diagnosis: &Diagnosis) -> String {
             format!("{:.1}", evidence.score),
         ]);
     }
-    text += &format!("\n{}\n{}\n{}", escaped(&diagnosis.message), incident_lines(&diagnosis.incidents), lines(&rows));
+    text += &format!("\n{}\n", escaped(&diagnosis.message));
+    if !diagnosis.steps.is_empty() {
+        text += "\nSafe steps for the user, in order:\n";
+        text.extend(diagnosis.steps.iter().zip(1..).map(|(step, number)| format!(" {number}. {}\n", step.text())));
+    }
+    text += &format!("{}\n{}", incident_lines(&diagnosis.incidents), lines(&rows));
     text += "\nThe score is the log-likelihood that a fault in the group adds once other faults are allowed for.\n";
     if diagnosis.is_partial {
         text += "Some nodes did not report, so the calls that they served are missing.\n";

@@ -1,22 +1,37 @@
-//! `kindred ctl health`: the pairing funnel, with the worst groups first.
+//! `kindred ctl health`: the answer, and then the evidence for it.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use kindred_cli::connect::RpcContext as _;
-use kindred_cli::output::{self, Output, lines, table, thousands, timestamp};
+use kindred_cli::health::answer::{Answer, Scope, span, standing};
+use kindred_cli::health::breakdown::{GroupRow, breakdown, leading_dimension};
+use kindred_cli::health::series::Series;
+use kindred_cli::health::success::{self, JourneyRow};
+use kindred_cli::health::timeline::{self, Event};
+use kindred_cli::health::{dimension, percent};
+use kindred_cli::output::{self, Exit, Output, lines, table, thousands, timestamp};
 use kindred_cli::{duration, period};
 use kindred_client::Client;
+use kindred_health::faults::Fault;
 use kindred_health::limits::{HISTORY_KEPT_SECONDS, SHORT_INTERVAL_SECONDS, WINDOW_SECONDS_MAX};
-use kindred_health::outcome::Outcome;
-use kindred_health::snapshot::{Anomaly, Cohort, ReasonCount, Segment, SessionEvent, Snapshot, Stage};
+use kindred_health::snapshot::{Anomaly, Snapshot};
+use kindred_health::steps::Loss;
+use kindred_health::steps::labels::{
+    APP_VERSION, APPROVER_APP_VERSION, GATEWAY, HOME_REGION, PLATFORM, POLICY_VERSION, REGION,
+};
 use kindred_health::{latency, merge};
+use serde::Serialize;
 
-use super::{escaped, incident_lines, percent};
+use super::chart::chart;
+use super::{escaped, incident_lines};
+
+/// Without `--by`, each of these has a table if it has several values.
+const MAIN_DIMENSIONS: [&str; 7] =
+    [PLATFORM, APP_VERSION, APPROVER_APP_VERSION, REGION, HOME_REGION, POLICY_VERSION, GATEWAY];
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Length of the window, from 10s to 8d. A window above 1h comes from the stored history, which has no latencies.
+    /// Length of the window, from 10s to 8d. A window above 1h comes from the stored history.
     #[arg(
         long,
         value_name = "DURATION",
@@ -27,65 +42,23 @@ pub struct Args {
     /// Read the history of a window that ends at this time, such as "2026-03-01 14:30" (UTC), or this long ago.
     #[arg(long, value_name = "TIME", value_parser = period::moment)]
     until: Option<u64>,
-    /// Show one table, grouped by these dimensions, comma-separated. By default each dimension has its own table.
-    #[arg(long, value_name = "DIMENSION", value_enum, value_delimiter = ',')]
-    by: Vec<Dimension>,
-    /// Most rows in a table of groups; 0 shows all. JSON output always has every segment.
+    /// Show one table of groups, by these dimensions, comma-separated.
+    ///
+    /// A device has platform, app-version, os, os-version, browser, browser-version and label.NAME. With the prefix
+    /// approver-, they describe the device that scanned. The others are region, home-region, policy, gateway, backend,
+    /// node, node-release, signed-out-platform and signed-out-app-version.
+    #[arg(long, value_name = "DIMENSION", value_delimiter = ',')]
+    by: Vec<String>,
+    /// Most groups, faults, events or reasons in a list; 0 shows all. JSON output always has all.
     #[arg(long, value_name = "ROWS", default_value_t = 10)]
     limit: usize,
 }
 
-#[derive(Clone, Copy, Debug, clap::ValueEnum)]
-enum Dimension {
-    /// The region of the ticket.
-    Region,
-    /// The region of the account.
-    #[value(alias = "home_region")]
-    HomeRegion,
-    /// The companion's platform.
-    Platform,
-    /// The companion's app version.
-    #[value(alias = "app_version", alias = "version")]
-    AppVersion,
-    /// The platform of the device that scanned the ticket.
-    #[value(alias = "approver_platform")]
-    ApproverPlatform,
-    /// The app version of the device that scanned the ticket.
-    #[value(alias = "approver_app_version", alias = "approver-version")]
-    ApproverAppVersion,
-    /// The policy version, and the cohort during a rollout.
-    #[value(alias = "cohort", alias = "policy_version", alias = "policy-version")]
-    Policy,
-}
-
-impl Dimension {
-    fn title(self) -> &'static str {
-        match self {
-            Self::Region => "region",
-            Self::HomeRegion => "home region",
-            Self::Platform => "platform",
-            Self::AppVersion => "app version",
-            Self::ApproverPlatform => "approver",
-            Self::ApproverAppVersion => "approver version",
-            Self::Policy => "policy",
-        }
-    }
-
-    /// `None` for what happened before the account or the approver was known.
-    fn value(self, segment: &Segment) -> Option<String> {
-        let known = |value: &str| (!value.is_empty()).then(|| escaped(value));
-        match (self, segment.cohort) {
-            (Self::Region, _) => Some(escaped(&segment.region)),
-            (Self::HomeRegion, _) => known(&segment.home_region),
-            (Self::Platform, _) => Some(escaped(&segment.platform)),
-            (Self::AppVersion, _) => Some(escaped(&segment.app_version)),
-            (Self::ApproverPlatform, _) => known(&segment.approver_platform),
-            (Self::ApproverAppVersion, _) => known(&segment.approver_app_version),
-            (Self::Policy, Cohort::None) => Some(segment.policy_version.to_string()),
-            (Self::Policy, Cohort::Candidate) => Some(format!("{} (candidate)", segment.policy_version)),
-            (Self::Policy, Cohort::Control) => Some(format!("{} (control)", segment.policy_version)),
-        }
-    }
+#[derive(Serialize)]
+struct Json<'a> {
+    #[serde(flatten)]
+    snapshot: &'a Snapshot,
+    success: BTreeMap<&'static str, JourneyRow>,
 }
 
 impl Args {
@@ -100,56 +73,59 @@ pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result
         false => client.health(args.window).await,
     };
     let snapshot: Snapshot = snapshot.rpc_context("get pairing health")?.into();
+    check_dimensions(&snapshot, &args.by)?;
     if output == Output::Json {
-        return output::json(&snapshot);
+        let success = success::journeys(&snapshot).map(|row| (row.journey.name(), row)).into();
+        return output::json(&Json { snapshot: &snapshot, success });
     }
     print!("{}", describe(&snapshot, args));
     Ok(())
 }
 
-fn funnel(counts: &Segment) -> [String; 5] {
-    [counts.opened, counts.scanned, counts.approved, counts.linked, counts.history_complete].map(thousands)
-}
-
-fn rate(outcome: Outcome, counts: &Segment) -> String {
-    percent(outcome.count(counts), outcome.total(counts))
+/// The nodes of a later release may count dimensions that this one does not know.
+fn check_dimensions(snapshot: &Snapshot, by: &[String]) -> anyhow::Result<()> {
+    for given in by {
+        let name = dimension::canonical(given);
+        if !dimension::is_known(&name) && !dimension::present(snapshot).contains(&name) {
+            let given = escaped(given);
+            return Err(Exit::usage(format!("--by: `{given}` is not a dimension; see `kindred ctl health --help`")));
+        }
+    }
+    Ok(())
 }
 
 fn describe(snapshot: &Snapshot, args: &Args) -> String {
-    use Dimension::{AppVersion, ApproverAppVersion, ApproverPlatform, HomeRegion, Platform, Policy, Region};
-    let all = merge::total(&snapshot.segments);
-    let mut sections = vec![heading(snapshot)];
+    let answer = Answer::new(snapshot, if args.is_history() { Scope::History } else { Scope::Present });
+    let limit = if args.limit == 0 { usize::MAX } else { args.limit };
+    let events = timeline::events(snapshot);
+    let mut sections = vec![lead(&answer), heading(snapshot), journeys(snapshot)];
+    sections.extend(chart(&Series::new(snapshot, &answer), &events));
+    sections.extend(answer.fault.and_then(differences));
     sections.extend(anomalies(&snapshot.anomalies, args.is_history()));
-    if snapshot.segments.is_empty() {
-        sections.push("No pairings in this window.\n".to_owned());
+    sections.extend(other_faults(&answer.other_faults, snapshot.taken_at_ms, limit));
+    sections.extend(latest_events(&events, limit));
+    sections.extend(steps(snapshot, limit));
+    sections.push(funnel(snapshot));
+    if args.by.is_empty() {
+        sections.extend(main_groups(snapshot, &answer, limit));
     } else {
-        let [opened, scanned, approved, linked, history] = funnel(&all);
-        sections.push(format!(
-            "{opened} opened, {scanned} scanned, {approved} approved, {linked} linked, {history} history complete\n\
-             link success {}: {} of {} attempts failed\n",
-            percent(all.linked, all.attempts()),
-            thousands(all.failed()),
-            thousands(all.attempts())
-        ));
-        sections.push(outcomes(&all, &merge::total(&snapshot.baseline.segments)));
-        let each: [&[Dimension]; 6] = [
-            &[Region],
-            &[HomeRegion],
-            &[Platform],
-            &[Platform, AppVersion],
-            &[ApproverPlatform, ApproverAppVersion],
-            &[Policy],
-        ];
-        let groupings = if args.by.is_empty() { each.to_vec() } else { vec![args.by.as_slice()] };
-        sections.extend(groupings.into_iter().filter_map(|by| groups(snapshot.finest_segments(), by, args.limit)));
+        let by: Vec<_> = args.by.iter().map(|name| dimension::canonical(name)).collect();
+        let none = || format!("This window has no counts by {}.\n", escaped(&args.by.join(" and ")));
+        sections.push(groups(&by, &breakdown(snapshot, &by, &[]), limit).unwrap_or_else(none));
     }
-    sections.extend(reasons("failure", &all.failures));
-    sections.extend(reasons("declined (not a failure)", &all.declined));
-    sections.extend(reasons("unfinished", &all.unfinished));
-    sections.extend(latencies(&all.latency));
-    sections.push(sign_outs(&snapshot.sign_outs));
-    sections.extend(session_events(snapshot, args.limit));
     sections.join("\n")
+}
+
+fn lead(answer: &Answer<'_>) -> String {
+    let parts = [
+        ("", answer.headline.clone()),
+        ("", answer.detail.clone()),
+        ("Next step: ", answer.next_step.clone()),
+        ("Fault: ", answer.fault.map(|it| format!("{} ({})", it.id, standing(it))).unwrap_or_default()),
+        ("Sample tickets: ", answer.fault.map(|it| it.tickets.join(" ")).unwrap_or_default()),
+    ];
+    let parts = parts.iter().filter(|(_, text)| !text.is_empty());
+    parts.map(|(label, text)| format!("{label}{}\n", escaped(text))).collect()
 }
 
 fn heading(snapshot: &Snapshot) -> String {
@@ -188,112 +164,143 @@ fn anomalies(anomalies: &[Anomaly], is_history: bool) -> Option<String> {
     (!anomalies.is_empty()).then(|| anomalies.iter().map(line).collect())
 }
 
-fn outcomes(all: &Segment, baseline: &Segment) -> String {
-    let mut rows = table(&["outcome", ">count", ">of", ">rate", ">earlier"]);
-    for outcome in Outcome::OF_PAIRINGS {
-        let [count, total] = [outcome.count(all), outcome.total(all)].map(thousands);
-        rows.add_row([outcome.title().to_owned(), count, total, rate(outcome, all), rate(outcome, baseline)]);
+fn journeys(snapshot: &Snapshot) -> String {
+    let mut rows = table(&["journey", ">success", ">usual", ">users"]);
+    for it in success::journeys(snapshot) {
+        rows.add_row([it.journey.title().to_owned(), percent(it.share), percent(it.usual), thousands(it.users)]);
     }
     lines(&rows)
 }
 
 /// Formats the first `limit` rows.
-fn limited(header: &[&str], all: Vec<Vec<String>>, limit: usize) -> Option<String> {
-    let hidden = if limit == 0 { 0 } else { all.len().saturating_sub(limit) };
-    let shown = all.len() - hidden;
-    let mut rows = table(header);
-    rows.add_rows(all.into_iter().take(shown));
-    let more = if hidden == 0 { String::new() } else { format!(" and {hidden} more; --limit 0 shows all\n") };
-    (shown > 0).then(|| lines(&rows) + &more)
+fn limited<const N: usize>(
+    header: [&str; N],
+    all: impl ExactSizeIterator<Item = [String; N]>,
+    limit: usize,
+) -> Option<String> {
+    let total = all.len();
+    let mut rows = table(&header);
+    rows.add_rows(all.take(limit));
+    let more =
+        if total > limit { format!(" and {} more; --limit 0 shows all\n", total - limit) } else { String::new() };
+    (total > 0).then(|| lines(&rows) + &more)
 }
 
-fn groups(segments: &[Segment], by: &[Dimension], limit: usize) -> Option<String> {
-    let key = |segment: &Segment| by.iter().map(|dimension| dimension.value(segment)).collect::<Option<Vec<_>>>();
-    let row = |(mut row, counts): (Vec<String>, Segment)| {
-        let main = counts.failures.iter().max_by_key(|failure| failure.count);
-        row.extend(funnel(&counts));
-        // A ticket has no account or approver when it is opened.
-        if by.iter().any(|dimension| dimension.value(&Segment::default()).is_none()) {
-            row[by.len()] = "-".to_owned();
-        }
-        row.extend([thousands(counts.failed()), percent(counts.linked, counts.attempts())]);
-        row.extend([Outcome::ScanUnfinished, Outcome::HandoffStalled].map(|outcome| rate(outcome, &counts)));
-        row.push(main.map_or_else(|| "-".to_owned(), |failure| escaped(&failure.reason)));
-        row
+fn differences(fault: &Fault) -> Option<String> {
+    let rows = fault.differences.iter().map(|it| {
+        let label = escaped(&format!("{}: {}", dimension::title(&it.dimension), it.value));
+        [label, format!("{}%", it.affected_percent), format!("{}%", it.others_percent)]
+    });
+    limited(["how the affected users differ", ">affected", ">others"], rows, usize::MAX)
+}
+
+fn other_faults(faults: &[&Fault], now_ms: u64, limit: usize) -> Option<String> {
+    let rows = faults.iter().map(|it| [escaped(&it.cause), standing(it), span(it, now_ms), thousands(it.users)]);
+    limited(["other fault", "state", "when", ">users"], rows, limit)
+}
+
+fn latest_events(events: &[Event], limit: usize) -> Option<String> {
+    let rows = events.iter().rev().map(|it| [timestamp(it.wall_ms), it.kind.title().to_owned(), escaped(&it.text)]);
+    limited(["timeline", "kind", "event"], rows, limit)
+}
+
+fn steps(snapshot: &Snapshot, limit: usize) -> Option<String> {
+    let reasons = |losses: &[Loss]| {
+        success::reasons(losses, limit).iter().map(|line| escaped(line)).collect::<Vec<_>>().join("\n")
     };
-    let mut header: Vec<_> = by.iter().map(|dimension| dimension.title()).collect();
-    header.extend([">opened", ">scanned", ">approved", ">linked", ">history", ">failed", ">success"]);
-    header.extend([">unfinished", ">stalled", "main failure"]);
-    limited(&header, merge::group_by(segments, key).into_iter().map(row).collect(), limit)
-}
-
-fn stage_name(stage: Stage) -> String {
-    format!("{stage:?}").to_lowercase()
-}
-
-fn reasons(title: &str, counts: &[ReasonCount]) -> Option<String> {
-    let mut sorted: Vec<_> = counts.iter().collect();
-    sorted.sort_by_key(|reason| Reverse(reason.count));
-    let mut rows = table(&[title, "stage", ">count"]);
-    for ReasonCount { stage, reason, count, .. } in sorted {
-        rows.add_row([escaped(reason), stage_name(*stage), thousands(*count)]);
-    }
-    (!counts.is_empty()).then(|| lines(&rows))
-}
-
-fn latencies(histograms: &BTreeMap<Stage, Vec<u64>>) -> Option<String> {
-    let mut rows = table(&["latency", ">p50", ">p95", ">p99"]);
-    for (&stage, buckets) in histograms {
-        let quantile = |q: f64| match latency::quantile_ms(buckets, q) {
+    let rows = success::steps(snapshot, &[]).into_iter().map(|it| {
+        let quantile = |q: f64| match latency::quantile_ms(&it.count.durations, q) {
             None => "-".to_owned(),
             Some(ms @ ..1000) => format!("{ms} ms"),
             Some(ms) => output::duration(ms),
         };
-        rows.add_row([stage_name(stage), quantile(0.5), quantile(0.95), quantile(0.99)]);
-    }
-    (!histograms.is_empty()).then(|| lines(&rows))
-}
-
-fn sign_outs(counts: &BTreeMap<String, u64>) -> String {
-    if counts.is_empty() {
-        return "No sign-outs in this window.\n".to_owned();
-    }
-    let mut sorted: Vec<_> = counts.iter().collect();
-    sorted.sort_by_key(|(_, count)| Reverse(**count));
-    let mut rows = table(&["sign-out reason", ">sessions"]);
-    for (reason, &count) in sorted {
-        rows.add_row([escaped(reason), thousands(count)]);
-    }
-    lines(&rows)
-}
-
-fn session_events(snapshot: &Snapshot, limit: usize) -> Option<String> {
-    let mut events: Vec<_> = snapshot.sessions.iter().filter(|it| it.event != SessionEvent::Renewed).collect();
-    events.sort_by_key(|it| Reverse(it.count));
-    let rows = events.into_iter().map(|it| {
-        let event = if it.event == SessionEvent::SignedOut { "sign-out" } else { "refused renewal" };
-        let app = escaped(format!("{} {}", it.platform, it.app_version).trim_end());
-        vec![event.to_owned(), escaped(&it.reason), app, thousands(it.count)]
+        [
+            it.count.step.title().to_owned(),
+            percent(it.share),
+            percent(it.usual),
+            success::lost(&it.count),
+            quantile(0.5),
+            quantile(0.99),
+            reasons(&it.count.losses),
+            reasons(&it.count.reports),
+        ]
     });
-    limited(&["session event", "reason", "by", ">count"], rows.collect(), limit)
+    limited(["step", ">success", ">usual", ">lost", ">p50", ">p99", "reasons", "users' reports"], rows, usize::MAX)
+}
+
+fn funnel(snapshot: &Snapshot) -> String {
+    let all = merge::total(&snapshot.segments);
+    let [opened, scanned, approved, linked, history] =
+        [all.opened, all.scanned, all.approved, all.linked, all.history_complete].map(thousands);
+    format!("{opened} opened, {scanned} scanned, {approved} approved, {linked} linked, {history} history complete\n")
+}
+
+fn main_groups(snapshot: &Snapshot, answer: &Answer<'_>, limit: usize) -> Vec<String> {
+    let leading = leading_dimension(snapshot, answer);
+    let others = MAIN_DIMENSIONS.into_iter().filter(|name| *name != leading);
+    let tables = [leading.as_str()].into_iter().chain(others).filter_map(|name| {
+        let by = [name.to_owned()];
+        let rows = breakdown(snapshot, &by, &[]);
+        groups(&by, &rows, limit).filter(|_| name == leading || rows.len() > 1)
+    });
+    tables.collect()
+}
+
+fn groups(by: &[String], groups: &[GroupRow], limit: usize) -> Option<String> {
+    let title = escaped(&by.iter().map(|name| dimension::title(name)).collect::<Vec<_>>().join(", "));
+    let rows = groups.iter().map(|it| {
+        let worst = it.worst_step.as_ref();
+        [
+            escaped(&it.name),
+            percent(it.share),
+            percent(it.usual),
+            thousands(it.users),
+            thousands(it.sign_outs),
+            worst.map(|it| format!("{}: lost {}", it.step.title(), success::lost(it))).unwrap_or_default(),
+            escaped(worst.map_or("", success::main_reason)),
+        ]
+    });
+    limited([title.as_str(), ">success", ">usual", ">users", ">sign-outs", "worst step", "main reason"], rows, limit)
 }
 
 #[cfg(test)]
 mod tests {
+    use kindred_health::snapshot::{ReasonCount, Segment, Stage};
+    use serde_json::json;
+
     use super::*;
 
     fn segment(app_version: &str, linked: u64, count: u64) -> Segment {
         let failures = vec![ReasonCount::new(Stage::Scan, "PROOF_INVALID", count)];
-        Segment { app_version: app_version.into(), linked, failures, ..Segment::default() }
+        Segment { platform: "web".into(), app_version: app_version.into(), linked, failures, ..Segment::default() }
     }
 
     #[test]
     fn an_outage_outranks_one_failed_attempt() {
         let segments = [segment("faulty", 980, 20), segment("rare", 0, 1), segment("broken", 200, 300)];
-        let text = groups(&segments, &[Dimension::AppVersion], 2).unwrap();
-        let first_words: Vec<_> = text.lines().skip(2).filter_map(|line| line.split_whitespace().next()).collect();
-        assert_eq!(first_words, ["broken", "faulty", "and"], "{text}");
-        assert!(text.contains("40.0 %") && text.contains("and 1 more"), "{text}");
+        let snapshot = Snapshot { segments: segments.into(), ..Snapshot::default() };
+        let text = describe(&snapshot, &Args { window: 60, until: None, by: vec!["version".into()], limit: 2 });
+        let last: Vec<_> = text.lines().rev().take(3).filter_map(|line| line.split_whitespace().nth(1)).collect();
+        assert_eq!(last, ["1", "faulty", "broken"], "{text}");
+        assert!(text.contains("40.0%") && text.contains("and 1 more"), "{text}");
+        assert!(check_dimensions(&snapshot, &["os-version".into(), "label.plan".into()]).is_ok());
+        assert!(check_dimensions(&snapshot, &["colour".into()]).unwrap_err().to_string().contains("`colour`"));
+    }
+
+    #[test]
+    fn a_fault_leads_and_is_marked_in_the_chart() {
+        let snapshot = json!({
+            "taken_at_ms": 20_000,
+            "window_seconds": 20,
+            "faults": [{"cause": "Links fail\u{1b}", "started_ms": 12_000, "users": 20, "next_step": "Roll back."}],
+            "markers": [{"wall_ms": 9_000, "subject": "node a", "change": "started"}],
+            "series": [{"age_seconds": 10, "linked": 20}, {"failed": 20}],
+        });
+        let args = Args { window: 20, until: None, by: Vec::new(), limit: 0 };
+        let text = describe(&serde_json::from_value(snapshot).unwrap(), &args);
+        let lead = "Links fail\\u{1b}, since 00:00:12 UTC.\nIt has affected 20 users.\nNext step: Roll back.\n";
+        assert!(text.starts_with(lead) && !text.contains('\u{1b}'), "{text}");
+        assert!(["|█▁|", "| =|", "|^ |", "Node a started"].iter().all(|part| text.contains(part)), "{text}");
     }
 
     #[test]
@@ -301,7 +308,7 @@ mod tests {
         let segments = vec![segment("\u{1b}[2J", u64::MAX, u64::MAX), segment("\u{1b}[2J", 1, 1)];
         let snapshot = Snapshot { segments, nodes_missing: vec!["boston-0".into()], ..Snapshot::default() };
         let text = describe(&snapshot, &Args { window: 60, until: None, by: Vec::new(), limit: 10 });
-        assert!(!text.contains('\u{1b}') && text.contains(r"\u{1b}[2J"), "{text}");
+        assert!(!text.contains('\u{1b}') && text.contains("[2J"), "{text}");
         assert!(text.contains("Partial: no answer from boston-0"), "{text}");
     }
 }

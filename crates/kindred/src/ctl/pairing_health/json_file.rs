@@ -47,7 +47,9 @@ fn parse_report(text: &str) -> Result<Report, String> {
 
 /// Also returns the names of the unknown fields of the snapshot and its segments.
 fn parse_snapshot(text: &str) -> Result<(Snapshot, Vec<String>), String> {
-    let object = parse_object(text)?;
+    let mut object = parse_object(text)?;
+    // `ctl health` derives it from the other fields.
+    object.remove("success");
     let Some(Value::Array(segments)) = object.get("segments") else {
         return Err("`segments` must be a list; `kindred ctl health --output json` writes a snapshot".to_owned());
     };

@@ -1,5 +1,6 @@
 //! `kindred ctl health` and `kindred ctl diagnose`.
 
+mod chart;
 pub(super) mod diagnose;
 pub(super) mod health;
 mod json_file;

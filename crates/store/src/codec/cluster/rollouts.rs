@@ -16,7 +16,7 @@ struct_codec! {
     Rollout = Rollout { plan, previous, state, stage, stage_started_ms, events }
     Plan = RolloutPlan { policy, stages, expected_reasons }
     Stage = RolloutStage { regions, platforms, min_app_version, max_app_version, percent, bake_ms, min_attempts }
-    Incident = Incident { id, region, message, tickets_per_second, opened, closed }
+    Incident = Incident { id, region, message, tickets_per_second, opened, updates, closed }
     Event = LinkingEvent { kind, operator, request, wall_ms, note }
 }
 
@@ -28,6 +28,7 @@ oneof_codec! {
         Abort { rollout, stage, note } = EndStage,
         OpenIncident { request, region, message, tickets_per_second } = OpenIncident,
         CloseIncident { request, id, note } = CloseIncident,
+        UpdateIncident { request, id, message } = UpdateIncident,
     }
 }
 
@@ -35,7 +36,7 @@ enum_codec! { RolloutState = RolloutState, "state of a rollout" { Running, Halte
 enum_codec! { RolloutAction = RolloutAction, "action on a rollout" { Halt, Resume, RollBack } }
 enum_codec! {
     EventKind = LinkingEventKind, "kind of a linking event" {
-        Started, Advanced, Halted, Resumed, Completed, RolledBack, Opened, Closed,
+        Started, Advanced, Halted, Resumed, Completed, RolledBack, Opened, Closed, Updated,
     }
 }
 enum_codec! { StepUp = PolicyStepUp, "step-up rule" { Never, DifferentContext, Always } }

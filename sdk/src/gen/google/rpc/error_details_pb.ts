@@ -4,6 +4,7 @@
 
 // A gRPC status and the two standard details that Kindred sends, with the names and field numbers of googleapis.
 
+import { toBase64 } from "../../../encoding/descriptor.js";
 import type { GenFile, GenMessage } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc } from "@bufbuild/protobuf/codegenv2";
 import type { Message } from "@bufbuild/protobuf";
@@ -12,7 +13,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file google/rpc/error_details.proto.
  */
 export const file_google_rpc_error_details: GenFile = /*@__PURE__*/
-  fileDesc("Ch5nb29nbGUvcnBjL2Vycm9yX2RldGFpbHMucHJvdG8SCmdvb2dsZS5ycGMiSQoGU3RhdHVzEgwKBGNvZGUYASABKAUSDwoHbWVzc2FnZRgCIAEoCRIgCgdkZXRhaWxzGAMgAygLMg8uZ29vZ2xlLnJwYy5BbnkiJgoDQW55EhAKCHR5cGVfdXJsGAEgASgJEg0KBXZhbHVlGAIgASgMIioKCER1cmF0aW9uEg8KB3NlY29uZHMYASABKAMSDQoFbmFub3MYAiABKAUikwEKCUVycm9ySW5mbxIOCgZyZWFzb24YASABKAkSDgoGZG9tYWluGAIgASgJEjUKCG1ldGFkYXRhGAMgAygLMiMuZ29vZ2xlLnJwYy5FcnJvckluZm8uTWV0YWRhdGFFbnRyeRovCg1NZXRhZGF0YUVudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEiNgoJUmV0cnlJbmZvEikKC3JldHJ5X2RlbGF5GAEgASgLMhQuZ29vZ2xlLnJwYy5EdXJhdGlvbmIGcHJvdG8z");
+  fileDesc(toBase64("%0a%1egoogle/rpc/error_details.proto%12%0agoogle.rpc%22I%0a%06Status%12%0c%0a%04code%18%01%20%01%28%05%12%0f%0a%07message%18%02%20%01%28%09%12%20%0a%07details%18%03%20%03%28%0b2%0f.google.rpc.Any%22%26%0a%03Any%12%10%0a%08type_url%18%01%20%01%28%09%12%0d%0a%05value%18%02%20%01%28%0c%22%2a%0a%08Duration%12%0f%0a%07seconds%18%01%20%01%28%03%12%0d%0a%05nanos%18%02%20%01%28%05%22%93%01%0a%09ErrorInfo%12%0e%0a%06reason%18%01%20%01%28%09%12%0e%0a%06domain%18%02%20%01%28%09%125%0a%08metadata%18%03%20%03%28%0b2%23.google.rpc.ErrorInfo.MetadataEntry%1a/%0a%0dMetadataEntry%12%0b%0a%03key%18%01%20%01%28%09%12%0d%0a%05value%18%02%20%01%28%09%3a%028%01%226%0a%09RetryInfo%12%29%0a%0bretry_delay%18%01%20%01%28%0b2%14.google.rpc.Durationb%06proto3"));
 
 /**
  * @generated from message google.rpc.Status

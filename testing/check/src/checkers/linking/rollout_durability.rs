@@ -3,7 +3,7 @@
 //! If the history ends in a fault-free period, every running node that reported a state must by then show each change
 //! that has had [`SPREAD_US`] of that period to arrive. So must it show each rollback that another node reported.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::Violation;
 use crate::history::{LinkingState, Operation, RolloutAction, RolloutState};
@@ -53,7 +53,14 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
 
 fn is_change(op: &Operation) -> bool {
     use Operation as O;
-    matches!(op, O::StartRollout { .. } | O::ChangeRollout { .. } | O::OpenIncident { .. } | O::CloseIncident { .. })
+    matches!(
+        op,
+        O::StartRollout { .. }
+            | O::ChangeRollout { .. }
+            | O::OpenIncident { .. }
+            | O::UpdateIncident { .. }
+            | O::CloseIncident { .. }
+    )
 }
 
 fn lacks_rollback(state: &LinkingState, version: u64) -> bool {
@@ -79,9 +86,23 @@ fn is_missing(timeline: &Timeline<'_>, op: &Op<'_>, state: &LinkingState) -> boo
             has_moved_on && !timeline.operations.iter().any(may_resume)
         }
         Operation::OpenIncident { .. } => answer.incident.is_some_and(|id| state.lacks_incident(id)),
+        // Each request adds one update, however often it was sent.
+        Operation::UpdateIncident { incident, .. } => state.incident(*incident).is_some_and(|known| {
+            let acknowledged = count_updates(timeline, *incident, |op| op.answer().is_some());
+            !(acknowledged..=count_updates(timeline, *incident, |op| !op.is_refused())).contains(&known.updates)
+        }),
         Operation::CloseIncident { incident, .. } => state.incident(*incident).is_some_and(|known| known.is_open),
         _ => false,
     }
+}
+
+/// The number of different requests among the selected updates to an incident.
+fn count_updates(timeline: &Timeline<'_>, id: u64, selects: impl Fn(&Op<'_>) -> bool) -> usize {
+    let requests = timeline.operations.iter().filter_map(|op| match op.op {
+        Operation::UpdateIncident { incident, request } if *incident == id && selects(op) => Some(request),
+        _ => None,
+    });
+    requests.collect::<BTreeSet<_>>().len()
 }
 
 #[cfg(test)]
@@ -89,7 +110,7 @@ mod tests {
     use super::*;
     use crate::checkers::testing::*;
     use crate::history::RolloutState::{Halted, RolledBack, Running};
-    use crate::history::{Answer, Note};
+    use crate::history::{Answer, IncidentStatus, Note};
 
     fn findings_after_healing(mut history: HistoryBuilder) -> Vec<String> {
         history.serve();
@@ -129,6 +150,18 @@ mod tests {
         history.note(Note::Restart { node: "n2".into() });
         history.note(Note::Kill { node: "n3".into(), shard: None, point: "crash".into(), log_index: None });
         assert_eq!(findings_after_healing(history), ["rollout_change_lost n2"]);
+    }
+
+    #[test]
+    fn update_is_neither_lost_nor_repeated() {
+        let mut history = HistoryBuilder::base();
+        history.ok("operator", Operation::UpdateIncident { incident: 1, request: "r7".into() }, Answer::default());
+        for (updates, node) in ["n1", "n2", "n3"].into_iter().enumerate() {
+            let incidents = vec![IncidentStatus { id: 1, is_open: true, updates }];
+            let state = LinkingState { incidents, ..LinkingState::default() };
+            history.note(Note::Linking { node: node.into(), revision: 5, state });
+        }
+        assert_eq!(findings_after_healing(history), ["rollout_change_lost n1", "rollout_change_lost n3"]);
     }
 
     #[test]

@@ -151,7 +151,7 @@ mod tests {
         let state = |state, stage| LinkingState {
             active: 0,
             rollouts: vec![RolloutStatus { policy_version: 1, state, stage }],
-            incidents: vec![IncidentStatus { id: 1, is_open: true }],
+            incidents: vec![IncidentStatus { id: 1, is_open: true, updates: 0 }],
         };
         assert_eq!(regression(&state(Running, 0), &state(RolledBack, 0)), None);
         assert!(regression(&state(Running, 0), &state(Running, 1)).is_some());

@@ -10,13 +10,15 @@ import type { HandoffStatus } from "../../handoff/v1/handoff_pb.js";
 import { file_kindred_handoff_v1_handoff } from "../../handoff/v1/handoff_pb.js";
 import type { Device } from "../../session/v1/model_pb.js";
 import { file_kindred_session_v1_model } from "../../session/v1/model_pb.js";
+import type { Step, StepInterval, UserGroup } from "./steps_pb.js";
+import { file_kindred_status_v1_steps } from "./steps_pb.js";
 import type { Message } from "@bufbuild/protobuf";
 
 /**
  * Describes the file kindred/status/v1/status.proto.
  */
 export const file_kindred_status_v1_status: GenFile = /*@__PURE__*/
-  fileDesc("Ch5raW5kcmVkL3N0YXR1cy92MS9zdGF0dXMucHJvdG8SEWtpbmRyZWQuc3RhdHVzLnYxIioKEEdldEhlYWx0aFJlcXVlc3QSFgoOd2luZG93X3NlY29uZHMYASABKA0iPwoOR2V0SGVhbHRoUmVwbHkSLQoIc25hcHNob3QYASABKAsyGy5raW5kcmVkLnN0YXR1cy52MS5TbmFwc2hvdCKBBgoIU25hcHNob3QSEwoLdGFrZW5fYXRfbXMYASABKAQSFgoOd2luZG93X3NlY29uZHMYAiABKA0SFwoPbm9kZXNfcmVwb3J0aW5nGAMgAygJEhUKDW5vZGVzX21pc3NpbmcYBCADKAkSLAoIc2VnbWVudHMYBSADKAsyGi5raW5kcmVkLnN0YXR1cy52MS5TZWdtZW50EjwKCXNpZ25fb3V0cxgGIAMoCzIpLmtpbmRyZWQuc3RhdHVzLnYxLlNuYXBzaG90LlNpZ25PdXRzRW50cnkSKwoGc2VyaWVzGAcgAygLMhsua2luZHJlZC5zdGF0dXMudjEuSW50ZXJ2YWwSNAoJaW5jaWRlbnRzGAggAygLMiEua2luZHJlZC5zdGF0dXMudjEuSW5jaWRlbnROb3RpY2USGwoTdW5hdmFpbGFibGVfcmVnaW9ucxgJIAMoCRI1ChFhcHByb3Zlcl9zZWdtZW50cxgKIAMoCzIaLmtpbmRyZWQuc3RhdHVzLnYxLlNlZ21lbnQSMQoIc2Vzc2lvbnMYCyADKAsyHy5raW5kcmVkLnN0YXR1cy52MS5TZXNzaW9uQ291bnQSQgoMbGlua19zb3VyY2VzGAwgAygLMiwua2luZHJlZC5zdGF0dXMudjEuU25hcHNob3QuTGlua1NvdXJjZXNFbnRyeRItCghiYXNlbGluZRgNIAEoCzIbLmtpbmRyZWQuc3RhdHVzLnYxLkJhc2VsaW5lEi0KCWFub21hbGllcxgOIAMoCzIaLmtpbmRyZWQuc3RhdHVzLnYxLkFub21hbHkSOwoQb3BlcmF0b3JfYWN0aW9ucxgPIAMoCzIhLmtpbmRyZWQuc3RhdHVzLnYxLk9wZXJhdG9yQWN0aW9uGi8KDVNpZ25PdXRzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgEOgI4ARoyChBMaW5rU291cmNlc0VudHJ5EgsKA2tleRgBIAEoBxINCgV2YWx1ZRgCIAEoBDoCOAEi7wEKB0Fub21hbHkSKwoHb3V0Y29tZRgBIAEoDjIaLmtpbmRyZWQuc3RhdHVzLnYxLk91dGNvbWUSEQoJZGltZW5zaW9uGAIgASgJEg0KBXZhbHVlGAMgASgJEhAKCHBsYXRmb3JtGAQgASgJEg4KBnJlYXNvbhgFIAEoCRINCgVjb3VudBgGIAEoBBINCgV0b3RhbBgHIAEoBBIQCghleHBlY3RlZBgIIAEoBBIWCg53aW5kb3dfc2Vjb25kcxgJIAEoDRIVCg1maXJzdF9zZWVuX21zGAogASgEEhQKDGxhc3Rfc2Vlbl9tcxgLIAEoBCLzAQoMU2Vzc2lvbkNvdW50Ei4KBWV2ZW50GAEgASgOMh8ua2luZHJlZC5zdGF0dXMudjEuU2Vzc2lvbkV2ZW50Eg4KBnJlYXNvbhgCIAEoCRIQCghwbGF0Zm9ybRgDIAEoCRITCgthcHBfdmVyc2lvbhgEIAEoCRINCgVjb3VudBgFIAEoBBI9Cgdzb3VyY2VzGAYgAygLMiwua2luZHJlZC5zdGF0dXMudjEuU2Vzc2lvbkNvdW50LlNvdXJjZXNFbnRyeRouCgxTb3VyY2VzRW50cnkSCwoDa2V5GAEgASgHEg0KBXZhbHVlGAIgASgEOgI4ASK4AQoIQmFzZWxpbmUSDwoHc2Vjb25kcxgBIAEoBBIsCghzZWdtZW50cxgCIAMoCzIaLmtpbmRyZWQuc3RhdHVzLnYxLlNlZ21lbnQSMQoIc2Vzc2lvbnMYAyADKAsyHy5raW5kcmVkLnN0YXR1cy52MS5TZXNzaW9uQ291bnQSOgoRZXhwZWN0ZWRfcmVuZXdhbHMYBCADKAsyHy5raW5kcmVkLnN0YXR1cy52MS5TZXNzaW9uQ291bnQicwoOT3BlcmF0b3JBY3Rpb24SDwoHd2FsbF9tcxgBIAEoBBIQCghvcGVyYXRvchgCIAEoCRIOCgZtZXRob2QYAyABKAkSDgoGZGV0YWlsGAQgASgJEg8KB291dGNvbWUYBSABKAkSDQoFY291bnQYBiABKAQiugQKB1NlZ21lbnQSDgoGcmVnaW9uGAEgASgJEhAKCHBsYXRmb3JtGAIgASgJEhMKC2FwcF92ZXJzaW9uGAMgASgJEhYKDnBvbGljeV92ZXJzaW9uGAQgASgEEikKBmNvaG9ydBgFIAEoDjIZLmtpbmRyZWQuc3RhdHVzLnYxLkNvaG9ydBIOCgZvcGVuZWQYBiABKAQSDwoHc2Nhbm5lZBgHIAEoBBIQCghhcHByb3ZlZBgIIAEoBBIOCgZsaW5rZWQYCSABKAQSGAoQaGlzdG9yeV9jb21wbGV0ZRgKIAEoBBIwCghmYWlsdXJlcxgLIAMoCzIeLmtpbmRyZWQuc3RhdHVzLnYxLlJlYXNvbkNvdW50EjAKCGRlY2xpbmVkGAwgAygLMh4ua2luZHJlZC5zdGF0dXMudjEuUmVhc29uQ291bnQSMAoHbGF0ZW5jeRgNIAMoCzIfLmtpbmRyZWQuc3RhdHVzLnYxLlN0YWdlTGF0ZW5jeRITCgtob21lX3JlZ2lvbhgOIAEoCRIZChFhcHByb3Zlcl9wbGF0Zm9ybRgPIAEoCRIcChRhcHByb3Zlcl9hcHBfdmVyc2lvbhgQIAEoCRIyCgp1bmZpbmlzaGVkGBEgAygLMh4ua2luZHJlZC5zdGF0dXMudjEuUmVhc29uQ291bnQSEQoJc2NhbnNfZHVlGBIgASgEEhUKDWhpc3RvcnlfYmVndW4YEyABKAQSFgoOb3BlbmVkX2J5X2NvZGUYFCABKAQiwwEKC1JlYXNvbkNvdW50EicKBXN0YWdlGAEgASgOMhgua2luZHJlZC5zdGF0dXMudjEuU3RhZ2USDgoGcmVhc29uGAIgASgJEg0KBWNvdW50GAMgASgEEjwKB3NvdXJjZXMYBCADKAsyKy5raW5kcmVkLnN0YXR1cy52MS5SZWFzb25Db3VudC5Tb3VyY2VzRW50cnkaLgoMU291cmNlc0VudHJ5EgsKA2tleRgBIAEoBxINCgV2YWx1ZRgCIAEoBDoCOAEiSAoMU3RhZ2VMYXRlbmN5EicKBXN0YWdlGAEgASgOMhgua2luZHJlZC5zdGF0dXMudjEuU3RhZ2USDwoHYnVja2V0cxgCIAMoBCKoAQoISW50ZXJ2YWwSEwoLYWdlX3NlY29uZHMYASABKA0SDgoGb3BlbmVkGAIgASgEEg4KBmxpbmtlZBgDIAEoBBIOCgZmYWlsZWQYBCABKAQSEgoKdW5maW5pc2hlZBgFIAEoBBIYChBoaXN0b3J5X2NvbXBsZXRlGAYgASgEEhYKDmhpc3RvcnlfZmFpbGVkGAcgASgEEhEKCXNpZ25fb3V0cxgIIAEoBCI9Cg5JbmNpZGVudE5vdGljZRIKCgJpZBgBIAEoBBIOCgZyZWdpb24YAiABKAkSDwoHbWVzc2FnZRgDIAEoCSITChFHZXRTdW1tYXJ5UmVxdWVzdCK1AQoPR2V0U3VtbWFyeVJlcGx5Ei8KCWNvbmRpdGlvbhgBIAEoDjIcLmtpbmRyZWQuc3RhdHVzLnYxLkNvbmRpdGlvbhIPCgdtZXNzYWdlGAIgASgJEjQKCWluY2lkZW50cxgDIAMoCzIhLmtpbmRyZWQuc3RhdHVzLnYxLkluY2lkZW50Tm90aWNlEhIKCmlzX3BhcnRpYWwYBCABKAgSFgoOc2VydmVyX3RpbWVfbXMYBSABKAQivwIKD0RpYWdub3NlUmVxdWVzdBInCgVzdGFnZRgBIAEoDjIYLmtpbmRyZWQuc3RhdHVzLnYxLlN0YWdlEg0KBWVycm9yGAIgASgJEg4KBnJlZ2lvbhgDIAEoCRIQCghwbGF0Zm9ybRgEIAEoCRITCgthcHBfdmVyc2lvbhgFIAEoCRIcCg9jbG9ja19vZmZzZXRfbXMYBiABKBJIAIgBARIbCg5wb2xpY3lfdmVyc2lvbhgHIAEoBEgBiAEBEg0KBXNjb3BlGAggASgJEhMKC2hvbWVfcmVnaW9uGAkgASgJEhkKEWFwcHJvdmVyX3BsYXRmb3JtGAogASgJEhwKFGFwcHJvdmVyX2FwcF92ZXJzaW9uGAsgASgJQhIKEF9jbG9ja19vZmZzZXRfbXNCEQoPX3BvbGljeV92ZXJzaW9uIo4CCg1EaWFnbm9zZVJlcGx5EicKBWNhdXNlGAEgASgOMhgua2luZHJlZC5zdGF0dXMudjEuQ2F1c2USDwoHc3ViamVjdBgCIAEoCRIpCgZhZHZpY2UYAyADKA4yGS5raW5kcmVkLnN0YXR1cy52MS5BZHZpY2USDwoHbWVzc2FnZRgEIAEoCRItCghldmlkZW5jZRgFIAMoCzIbLmtpbmRyZWQuc3RhdHVzLnYxLkV2aWRlbmNlEjQKCWluY2lkZW50cxgGIAMoCzIhLmtpbmRyZWQuc3RhdHVzLnYxLkluY2lkZW50Tm90aWNlEhIKCmlzX3BhcnRpYWwYByABKAgSDgoGZGV2aWNlGAggASgJIo8BCghFdmlkZW5jZRIRCglkaW1lbnNpb24YASABKAkSDQoFdmFsdWUYAiABKAkSEAoIYXR0ZW1wdHMYAyABKAQSEAoIZmFpbHVyZXMYBCABKAQSFgoOb3RoZXJfYXR0ZW1wdHMYBSABKAQSFgoOb3RoZXJfZmFpbHVyZXMYBiABKAQSDQoFc2NvcmUYByABKAEiIgoQR2V0VGlja2V0UmVxdWVzdBIOCgZ0aWNrZXQYASABKAwi+wMKDkdldFRpY2tldFJlcGx5Eg0KBXN0YXRlGAEgASgJEhMKC2V4cGxhbmF0aW9uGAIgASgJEg4KBnJlZ2lvbhgDIAEoCRINCgVzaGFyZBgEIAEoDRIOCgZtZXRob2QYBSABKAkSKgoGZGV2aWNlGAYgASgLMhoua2luZHJlZC5zZXNzaW9uLnYxLkRldmljZRIQCghsb2NhdGlvbhgHIAEoCRIPCgdhY2NvdW50GAggASgMEg8KB3Nlc3Npb24YCSABKAwSDgoGYWdlX21zGAogASgEEg4KBnR0bF9tcxgLIAEoBBIWCg5wb2xpY3lfdmVyc2lvbhgMIAEoBBIpCgZjb2hvcnQYDSABKA4yGS5raW5kcmVkLnN0YXR1cy52MS5Db2hvcnQSEAoIaXNfc3RhbGUYDiABKAgSDgoGdGlja2V0GA8gASgMEhAKCGFwcHJvdmVyGBAgASgMEjMKD2FwcHJvdmVyX2RldmljZRgRIAEoCzIaLmtpbmRyZWQuc2Vzc2lvbi52MS5EZXZpY2USNgoMbGFzdF9yZWZ1c2FsGBIgASgLMiAua2luZHJlZC5zdGF0dXMudjEuVGlja2V0UmVmdXNhbBIyCgdoYW5kb2ZmGBMgASgLMiEua2luZHJlZC5zdGF0dXMudjEuSGFuZG9mZlN1bW1hcnkiWQoNVGlja2V0UmVmdXNhbBInCgVzdGFnZRgBIAEoDjIYLmtpbmRyZWQuc3RhdHVzLnYxLlN0YWdlEg4KBnJlYXNvbhgCIAEoCRIPCgd3YWxsX21zGAMgASgEImwKDkhhbmRvZmZTdW1tYXJ5EjEKBnN0YXR1cxgBIAEoCzIhLmtpbmRyZWQuaGFuZG9mZi52MS5IYW5kb2ZmU3RhdHVzEhIKCmlzX3N0YWxsZWQYAiABKAgSEwoLZXhwbGFuYXRpb24YAyABKAkqhwEKBVN0YWdlEhUKEVNUQUdFX1VOU1BFQ0lGSUVEEAASDgoKU1RBR0VfT1BFThABEg4KClNUQUdFX1NDQU4QAhIRCg1TVEFHRV9BUFBST1ZFEAMSDgoKU1RBR0VfTElOSxAEEhEKDVNUQUdFX0hJU1RPUlkQBRIRCg1TVEFHRV9TRVNTSU9OEAYqSgoGQ29ob3J0EhYKEkNPSE9SVF9VTlNQRUNJRklFRBAAEhQKEENPSE9SVF9DQU5ESURBVEUQARISCg5DT0hPUlRfQ09OVFJPTBACKrMCCgdPdXRjb21lEhcKE09VVENPTUVfVU5TUEVDSUZJRUQQABIXChNPVVRDT01FX0xJTktfRkFJTEVEEAESGwoXT1VUQ09NRV9TQ0FOX1VORklOSVNIRUQQAhISCg5PVVRDT01FX0RFTklFRBADEh0KGU9VVENPTUVfSEFORE9GRl9OT1RfQkVHVU4QBBIbChdPVVRDT01FX0hBTkRPRkZfU1RBTExFRBAFEhoKFk9VVENPTUVfSEFORE9GRl9GQUlMRUQQBhIbChdPVVRDT01FX0hBTkRPRkZfU0tJUFBFRBAHEhYKEk9VVENPTUVfU0lHTkVEX09VVBAIEhsKF09VVENPTUVfUkVORVdBTF9SRUZVU0VEEAkSGwoXT1VUQ09NRV9SRU5FV0FMX1NUT1BQRUQQCipuCgxTZXNzaW9uRXZlbnQSHQoZU0VTU0lPTl9FVkVOVF9VTlNQRUNJRklFRBAAEiEKHVNFU1NJT05fRVZFTlRfUkVORVdBTF9SRUZVU0VEEAESHAoYU0VTU0lPTl9FVkVOVF9TSUdORURfT1VUEAIqbwoJQ29uZGl0aW9uEhkKFUNPTkRJVElPTl9VTlNQRUNJRklFRBAAEhkKFUNPTkRJVElPTl9PUEVSQVRJT05BTBABEhYKEkNPTkRJVElPTl9ERUdSQURFRBACEhQKEENPTkRJVElPTl9PVVRBR0UQAyrtAQoFQ2F1c2USFQoRQ0FVU0VfVU5TUEVDSUZJRUQQABIVChFDQVVTRV9MT0NBTF9DTE9DSxABEhcKE0NBVVNFX0xPQ0FMX05FVFdPUksQAhIVChFDQVVTRV9MT0NBTF9TVEFURRADEhUKEUNBVVNFX0FQUF9WRVJTSU9OEAQSEgoOQ0FVU0VfUExBVEZPUk0QBRIQCgxDQVVTRV9SRUdJT04QBhIRCg1DQVVTRV9ST0xMT1VUEAcSEQoNQ0FVU0VfQUNDT1VOVBAIEhAKDENBVVNFX1NFUlZFUhAJEhEKDUNBVVNFX1VOS05PV04QCiqdAQoGQWR2aWNlEhYKEkFEVklDRV9VTlNQRUNJRklFRBAAEhcKE0FEVklDRV9LRUVQX1NFU1NJT04QARIQCgxBRFZJQ0VfUkVORVcQAhIRCg1BRFZJQ0VfVVBEQVRFEAMSDwoLQURWSUNFX1dBSVQQBBIZChVBRFZJQ0VfU1dJVENIX05FVFdPUksQBRIRCg1BRFZJQ0VfUkVMSU5LEAYy3AIKBlN0YXR1cxJTCglHZXRIZWFsdGgSIy5raW5kcmVkLnN0YXR1cy52MS5HZXRIZWFsdGhSZXF1ZXN0GiEua2luZHJlZC5zdGF0dXMudjEuR2V0SGVhbHRoUmVwbHkSVgoKR2V0U3VtbWFyeRIkLmtpbmRyZWQuc3RhdHVzLnYxLkdldFN1bW1hcnlSZXF1ZXN0GiIua2luZHJlZC5zdGF0dXMudjEuR2V0U3VtbWFyeVJlcGx5ElAKCERpYWdub3NlEiIua2luZHJlZC5zdGF0dXMudjEuRGlhZ25vc2VSZXF1ZXN0GiAua2luZHJlZC5zdGF0dXMudjEuRGlhZ25vc2VSZXBseRJTCglHZXRUaWNrZXQSIy5raW5kcmVkLnN0YXR1cy52MS5HZXRUaWNrZXRSZXF1ZXN0GiEua2luZHJlZC5zdGF0dXMudjEuR2V0VGlja2V0UmVwbHlCYAoUaW8ua2luZHJlZC5zdGF0dXMudjFCC1N0YXR1c1Byb3RvUAFaOWV4YW1wbGUuaW52YWxpZC9raW5kcmVkL2dlbi9nby9raW5kcmVkL3N0YXR1cy92MTtzdGF0dXN2MWIGcHJvdG8z", [file_kindred_handoff_v1_handoff, file_kindred_session_v1_model]);
+  fileDesc("Ch5raW5kcmVkL3N0YXR1cy92MS9zdGF0dXMucHJvdG8SEWtpbmRyZWQuc3RhdHVzLnYxIioKEEdldEhlYWx0aFJlcXVlc3QSFgoOd2luZG93X3NlY29uZHMYASABKA0iPwoOR2V0SGVhbHRoUmVwbHkSLQoIc25hcHNob3QYASABKAsyGy5raW5kcmVkLnN0YXR1cy52MS5TbmFwc2hvdCKFCAoIU25hcHNob3QSEwoLdGFrZW5fYXRfbXMYASABKAQSFgoOd2luZG93X3NlY29uZHMYAiABKA0SFwoPbm9kZXNfcmVwb3J0aW5nGAMgAygJEhUKDW5vZGVzX21pc3NpbmcYBCADKAkSLAoIc2VnbWVudHMYBSADKAsyGi5raW5kcmVkLnN0YXR1cy52MS5TZWdtZW50EjwKCXNpZ25fb3V0cxgGIAMoCzIpLmtpbmRyZWQuc3RhdHVzLnYxLlNuYXBzaG90LlNpZ25PdXRzRW50cnkSKwoGc2VyaWVzGAcgAygLMhsua2luZHJlZC5zdGF0dXMudjEuSW50ZXJ2YWwSNAoJaW5jaWRlbnRzGAggAygLMiEua2luZHJlZC5zdGF0dXMudjEuSW5jaWRlbnROb3RpY2USGwoTdW5hdmFpbGFibGVfcmVnaW9ucxgJIAMoCRI1ChFhcHByb3Zlcl9zZWdtZW50cxgKIAMoCzIaLmtpbmRyZWQuc3RhdHVzLnYxLlNlZ21lbnQSMQoIc2Vzc2lvbnMYCyADKAsyHy5raW5kcmVkLnN0YXR1cy52MS5TZXNzaW9uQ291bnQSQgoMbGlua19zb3VyY2VzGAwgAygLMiwua2luZHJlZC5zdGF0dXMudjEuU25hcHNob3QuTGlua1NvdXJjZXNFbnRyeRItCghiYXNlbGluZRgNIAEoCzIbLmtpbmRyZWQuc3RhdHVzLnYxLkJhc2VsaW5lEi0KCWFub21hbGllcxgOIAMoCzIaLmtpbmRyZWQuc3RhdHVzLnYxLkFub21hbHkSOwoQb3BlcmF0b3JfYWN0aW9ucxgPIAMoCzIhLmtpbmRyZWQuc3RhdHVzLnYxLk9wZXJhdG9yQWN0aW9uEiwKBmdyb3VwcxgQIAMoCzIcLmtpbmRyZWQuc3RhdHVzLnYxLlVzZXJHcm91cBIyCgxsYWJlbF90b3RhbHMYESADKAsyHC5raW5kcmVkLnN0YXR1cy52MS5Vc2VyR3JvdXASFAoMY291bnRzX3N0ZXBzGBIgASgIEigKBmZhdWx0cxgTIAMoCzIYLmtpbmRyZWQuc3RhdHVzLnYxLkZhdWx0EioKB21hcmtlcnMYFCADKAsyGS5raW5kcmVkLnN0YXR1cy52MS5NYXJrZXISNAoLc3RlcF9zZXJpZXMYFSADKAsyHy5raW5kcmVkLnN0YXR1cy52MS5TdGVwSW50ZXJ2YWwaLwoNU2lnbk91dHNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAQ6AjgBGjIKEExpbmtTb3VyY2VzRW50cnkSCwoDa2V5GAEgASgHEg0KBXZhbHVlGAIgASgEOgI4ASLVAgoHQW5vbWFseRIrCgdvdXRjb21lGAEgASgOMhoua2luZHJlZC5zdGF0dXMudjEuT3V0Y29tZRIRCglkaW1lbnNpb24YAiABKAkSDQoFdmFsdWUYAyABKAkSEAoIcGxhdGZvcm0YBCABKAkSDgoGcmVhc29uGAUgASgJEg0KBWNvdW50GAYgASgEEg0KBXRvdGFsGAcgASgEEhAKCGV4cGVjdGVkGAggASgEEhYKDndpbmRvd19zZWNvbmRzGAkgASgNEhUKDWZpcnN0X3NlZW5fbXMYCiABKAQSFAoMbGFzdF9zZWVuX21zGAsgASgEEiUKBHN0ZXAYDCABKA4yFy5raW5kcmVkLnN0YXR1cy52MS5TdGVwEi0KCHNldmVyaXR5GA0gASgOMhsua2luZHJlZC5zdGF0dXMudjEuU2V2ZXJpdHkSDgoGbGFiZWxzGA4gASgJIqgDCgVGYXVsdBIKCgJpZBgBIAEoCRIsCgVzdGF0ZRgCIAEoDjIdLmtpbmRyZWQuc3RhdHVzLnYxLkZhdWx0U3RhdGUSLQoIc2V2ZXJpdHkYAyABKA4yGy5raW5kcmVkLnN0YXR1cy52MS5TZXZlcml0eRISCgpzdGFydGVkX21zGAQgASgEEhMKC2RldGVjdGVkX21zGAUgASgEEhQKDGxhc3Rfc2Vlbl9tcxgGIAEoBBIQCghlbmRlZF9tcxgHIAEoBBINCgVjYXVzZRgIIAEoCRIRCgluZXh0X3N0ZXAYCSABKAkSDQoFdXNlcnMYCiABKAQSDwoHdGlja2V0cxgLIAMoCRIsCghzeW1wdG9tcxgMIAMoCzIaLmtpbmRyZWQuc3RhdHVzLnYxLkFub21hbHkSMgoLZGlmZmVyZW5jZXMYDSADKAsyHS5raW5kcmVkLnN0YXR1cy52MS5EaWZmZXJlbmNlEhMKC3VzZXJfaGFzaGVzGA4gAygHEhYKDndpbmRvd19zZWNvbmRzGA8gASgNEhQKDGxhc3RfbG9zc19tcxgQIAEoBCJgCgpEaWZmZXJlbmNlEhEKCWRpbWVuc2lvbhgBIAEoCRINCgV2YWx1ZRgCIAEoCRIYChBhZmZlY3RlZF9wZXJjZW50GAMgASgNEhYKDm90aGVyc19wZXJjZW50GAQgASgNIjoKBk1hcmtlchIPCgd3YWxsX21zGAEgASgEEg8KB3N1YmplY3QYAiABKAkSDgoGY2hhbmdlGAMgASgJIvMBCgxTZXNzaW9uQ291bnQSLgoFZXZlbnQYASABKA4yHy5raW5kcmVkLnN0YXR1cy52MS5TZXNzaW9uRXZlbnQSDgoGcmVhc29uGAIgASgJEhAKCHBsYXRmb3JtGAMgASgJEhMKC2FwcF92ZXJzaW9uGAQgASgJEg0KBWNvdW50GAUgASgEEj0KB3NvdXJjZXMYBiADKAsyLC5raW5kcmVkLnN0YXR1cy52MS5TZXNzaW9uQ291bnQuU291cmNlc0VudHJ5Gi4KDFNvdXJjZXNFbnRyeRILCgNrZXkYASABKAcSDQoFdmFsdWUYAiABKAQ6AjgBIpoCCghCYXNlbGluZRIPCgdzZWNvbmRzGAEgASgEEiwKCHNlZ21lbnRzGAIgAygLMhoua2luZHJlZC5zdGF0dXMudjEuU2VnbWVudBIxCghzZXNzaW9ucxgDIAMoCzIfLmtpbmRyZWQuc3RhdHVzLnYxLlNlc3Npb25Db3VudBI6ChFleHBlY3RlZF9yZW5ld2FscxgEIAMoCzIfLmtpbmRyZWQuc3RhdHVzLnYxLlNlc3Npb25Db3VudBIsCgZncm91cHMYBSADKAsyHC5raW5kcmVkLnN0YXR1cy52MS5Vc2VyR3JvdXASMgoMbGFiZWxfdG90YWxzGAYgAygLMhwua2luZHJlZC5zdGF0dXMudjEuVXNlckdyb3VwInMKDk9wZXJhdG9yQWN0aW9uEg8KB3dhbGxfbXMYASABKAQSEAoIb3BlcmF0b3IYAiABKAkSDgoGbWV0aG9kGAMgASgJEg4KBmRldGFpbBgEIAEoCRIPCgdvdXRjb21lGAUgASgJEg0KBWNvdW50GAYgASgEIroECgdTZWdtZW50Eg4KBnJlZ2lvbhgBIAEoCRIQCghwbGF0Zm9ybRgCIAEoCRITCgthcHBfdmVyc2lvbhgDIAEoCRIWCg5wb2xpY3lfdmVyc2lvbhgEIAEoBBIpCgZjb2hvcnQYBSABKA4yGS5raW5kcmVkLnN0YXR1cy52MS5Db2hvcnQSDgoGb3BlbmVkGAYgASgEEg8KB3NjYW5uZWQYByABKAQSEAoIYXBwcm92ZWQYCCABKAQSDgoGbGlua2VkGAkgASgEEhgKEGhpc3RvcnlfY29tcGxldGUYCiABKAQSMAoIZmFpbHVyZXMYCyADKAsyHi5raW5kcmVkLnN0YXR1cy52MS5SZWFzb25Db3VudBIwCghkZWNsaW5lZBgMIAMoCzIeLmtpbmRyZWQuc3RhdHVzLnYxLlJlYXNvbkNvdW50EjAKB2xhdGVuY3kYDSADKAsyHy5raW5kcmVkLnN0YXR1cy52MS5TdGFnZUxhdGVuY3kSEwoLaG9tZV9yZWdpb24YDiABKAkSGQoRYXBwcm92ZXJfcGxhdGZvcm0YDyABKAkSHAoUYXBwcm92ZXJfYXBwX3ZlcnNpb24YECABKAkSMgoKdW5maW5pc2hlZBgRIAMoCzIeLmtpbmRyZWQuc3RhdHVzLnYxLlJlYXNvbkNvdW50EhEKCXNjYW5zX2R1ZRgSIAEoBBIVCg1oaXN0b3J5X2JlZ3VuGBMgASgEEhYKDm9wZW5lZF9ieV9jb2RlGBQgASgEIsMBCgtSZWFzb25Db3VudBInCgVzdGFnZRgBIAEoDjIYLmtpbmRyZWQuc3RhdHVzLnYxLlN0YWdlEg4KBnJlYXNvbhgCIAEoCRINCgVjb3VudBgDIAEoBBI8Cgdzb3VyY2VzGAQgAygLMisua2luZHJlZC5zdGF0dXMudjEuUmVhc29uQ291bnQuU291cmNlc0VudHJ5Gi4KDFNvdXJjZXNFbnRyeRILCgNrZXkYASABKAcSDQoFdmFsdWUYAiABKAQ6AjgBIkgKDFN0YWdlTGF0ZW5jeRInCgVzdGFnZRgBIAEoDjIYLmtpbmRyZWQuc3RhdHVzLnYxLlN0YWdlEg8KB2J1Y2tldHMYAiADKAQiqAEKCEludGVydmFsEhMKC2FnZV9zZWNvbmRzGAEgASgNEg4KBm9wZW5lZBgCIAEoBBIOCgZsaW5rZWQYAyABKAQSDgoGZmFpbGVkGAQgASgEEhIKCnVuZmluaXNoZWQYBSABKAQSGAoQaGlzdG9yeV9jb21wbGV0ZRgGIAEoBBIWCg5oaXN0b3J5X2ZhaWxlZBgHIAEoBBIRCglzaWduX291dHMYCCABKAQiPQoOSW5jaWRlbnROb3RpY2USCgoCaWQYASABKAQSDgoGcmVnaW9uGAIgASgJEg8KB21lc3NhZ2UYAyABKAkiRAoOSW5jaWRlbnRVcGRhdGUSEAoIaW5jaWRlbnQYASABKAQSDwoHd2FsbF9tcxgCIAEoBBIPCgdtZXNzYWdlGAMgASgJIhMKEUdldFN1bW1hcnlSZXF1ZXN0IoADCg9HZXRTdW1tYXJ5UmVwbHkSLwoJY29uZGl0aW9uGAEgASgOMhwua2luZHJlZC5zdGF0dXMudjEuQ29uZGl0aW9uEg8KB21lc3NhZ2UYAiABKAkSNAoJaW5jaWRlbnRzGAMgAygLMiEua2luZHJlZC5zdGF0dXMudjEuSW5jaWRlbnROb3RpY2USEgoKaXNfcGFydGlhbBgEIAEoCBIWCg5zZXJ2ZXJfdGltZV9tcxgFIAEoBBItCgdsaW5raW5nGAYgASgOMhwua2luZHJlZC5zdGF0dXMudjEuQ29uZGl0aW9uEi0KB2hpc3RvcnkYByABKA4yHC5raW5kcmVkLnN0YXR1cy52MS5Db25kaXRpb24SLgoIc2Vzc2lvbnMYCCABKA4yHC5raW5kcmVkLnN0YXR1cy52MS5Db25kaXRpb24SOwoQaW5jaWRlbnRfdXBkYXRlcxgJIAMoCzIhLmtpbmRyZWQuc3RhdHVzLnYxLkluY2lkZW50VXBkYXRlIr8CCg9EaWFnbm9zZVJlcXVlc3QSJwoFc3RhZ2UYASABKA4yGC5raW5kcmVkLnN0YXR1cy52MS5TdGFnZRINCgVlcnJvchgCIAEoCRIOCgZyZWdpb24YAyABKAkSEAoIcGxhdGZvcm0YBCABKAkSEwoLYXBwX3ZlcnNpb24YBSABKAkSHAoPY2xvY2tfb2Zmc2V0X21zGAYgASgSSACIAQESGwoOcG9saWN5X3ZlcnNpb24YByABKARIAYgBARINCgVzY29wZRgIIAEoCRITCgtob21lX3JlZ2lvbhgJIAEoCRIZChFhcHByb3Zlcl9wbGF0Zm9ybRgKIAEoCRIcChRhcHByb3Zlcl9hcHBfdmVyc2lvbhgLIAEoCUISChBfY2xvY2tfb2Zmc2V0X21zQhEKD19wb2xpY3lfdmVyc2lvbiK6AgoNRGlhZ25vc2VSZXBseRInCgVjYXVzZRgBIAEoDjIYLmtpbmRyZWQuc3RhdHVzLnYxLkNhdXNlEg8KB3N1YmplY3QYAiABKAkSKQoGYWR2aWNlGAMgAygOMhkua2luZHJlZC5zdGF0dXMudjEuQWR2aWNlEg8KB21lc3NhZ2UYBCABKAkSLQoIZXZpZGVuY2UYBSADKAsyGy5raW5kcmVkLnN0YXR1cy52MS5FdmlkZW5jZRI0CglpbmNpZGVudHMYBiADKAsyIS5raW5kcmVkLnN0YXR1cy52MS5JbmNpZGVudE5vdGljZRISCgppc19wYXJ0aWFsGAcgASgIEg4KBmRldmljZRgIIAEoCRIqCgVzdGVwcxgJIAMoDjIbLmtpbmRyZWQuc3RhdHVzLnYxLlNhZmVTdGVwIo8BCghFdmlkZW5jZRIRCglkaW1lbnNpb24YASABKAkSDQoFdmFsdWUYAiABKAkSEAoIYXR0ZW1wdHMYAyABKAQSEAoIZmFpbHVyZXMYBCABKAQSFgoOb3RoZXJfYXR0ZW1wdHMYBSABKAQSFgoOb3RoZXJfZmFpbHVyZXMYBiABKAQSDQoFc2NvcmUYByABKAEiIgoQR2V0VGlja2V0UmVxdWVzdBIOCgZ0aWNrZXQYASABKAwi+wMKDkdldFRpY2tldFJlcGx5Eg0KBXN0YXRlGAEgASgJEhMKC2V4cGxhbmF0aW9uGAIgASgJEg4KBnJlZ2lvbhgDIAEoCRINCgVzaGFyZBgEIAEoDRIOCgZtZXRob2QYBSABKAkSKgoGZGV2aWNlGAYgASgLMhoua2luZHJlZC5zZXNzaW9uLnYxLkRldmljZRIQCghsb2NhdGlvbhgHIAEoCRIPCgdhY2NvdW50GAggASgMEg8KB3Nlc3Npb24YCSABKAwSDgoGYWdlX21zGAogASgEEg4KBnR0bF9tcxgLIAEoBBIWCg5wb2xpY3lfdmVyc2lvbhgMIAEoBBIpCgZjb2hvcnQYDSABKA4yGS5raW5kcmVkLnN0YXR1cy52MS5Db2hvcnQSEAoIaXNfc3RhbGUYDiABKAgSDgoGdGlja2V0GA8gASgMEhAKCGFwcHJvdmVyGBAgASgMEjMKD2FwcHJvdmVyX2RldmljZRgRIAEoCzIaLmtpbmRyZWQuc2Vzc2lvbi52MS5EZXZpY2USNgoMbGFzdF9yZWZ1c2FsGBIgASgLMiAua2luZHJlZC5zdGF0dXMudjEuVGlja2V0UmVmdXNhbBIyCgdoYW5kb2ZmGBMgASgLMiEua2luZHJlZC5zdGF0dXMudjEuSGFuZG9mZlN1bW1hcnkiWQoNVGlja2V0UmVmdXNhbBInCgVzdGFnZRgBIAEoDjIYLmtpbmRyZWQuc3RhdHVzLnYxLlN0YWdlEg4KBnJlYXNvbhgCIAEoCRIPCgd3YWxsX21zGAMgASgEImwKDkhhbmRvZmZTdW1tYXJ5EjEKBnN0YXR1cxgBIAEoCzIhLmtpbmRyZWQuaGFuZG9mZi52MS5IYW5kb2ZmU3RhdHVzEhIKCmlzX3N0YWxsZWQYAiABKAgSEwoLZXhwbGFuYXRpb24YAyABKAkqhwEKBVN0YWdlEhUKEVNUQUdFX1VOU1BFQ0lGSUVEEAASDgoKU1RBR0VfT1BFThABEg4KClNUQUdFX1NDQU4QAhIRCg1TVEFHRV9BUFBST1ZFEAMSDgoKU1RBR0VfTElOSxAEEhEKDVNUQUdFX0hJU1RPUlkQBRIRCg1TVEFHRV9TRVNTSU9OEAYqSgoGQ29ob3J0EhYKEkNPSE9SVF9VTlNQRUNJRklFRBAAEhQKEENPSE9SVF9DQU5ESURBVEUQARISCg5DT0hPUlRfQ09OVFJPTBACKsYCCgdPdXRjb21lEhcKE09VVENPTUVfVU5TUEVDSUZJRUQQABIXChNPVVRDT01FX0xJTktfRkFJTEVEEAESGwoXT1VUQ09NRV9TQ0FOX1VORklOSVNIRUQQAhISCg5PVVRDT01FX0RFTklFRBADEh0KGU9VVENPTUVfSEFORE9GRl9OT1RfQkVHVU4QBBIbChdPVVRDT01FX0hBTkRPRkZfU1RBTExFRBAFEhoKFk9VVENPTUVfSEFORE9GRl9GQUlMRUQQBhIbChdPVVRDT01FX0hBTkRPRkZfU0tJUFBFRBAHEhYKEk9VVENPTUVfU0lHTkVEX09VVBAIEhsKF09VVENPTUVfUkVORVdBTF9SRUZVU0VEEAkSGwoXT1VUQ09NRV9SRU5FV0FMX1NUT1BQRUQQChIRCg1PVVRDT01FX09USEVSEAsqZgoIU2V2ZXJpdHkSGAoUU0VWRVJJVFlfVU5TUEVDSUZJRUQQABIUChBTRVZFUklUWV9XQVJOSU5HEAESFQoRU0VWRVJJVFlfQ1JJVElDQUwQAhITCg9TRVZFUklUWV9PVVRBR0UQAypcCgpGYXVsdFN0YXRlEhsKF0ZBVUxUX1NUQVRFX1VOU1BFQ0lGSUVEEAASGgoWRkFVTFRfU1RBVEVfUkVDT1ZFUklORxABEhUKEUZBVUxUX1NUQVRFX0VOREVEEAIqbgoMU2Vzc2lvbkV2ZW50Eh0KGVNFU1NJT05fRVZFTlRfVU5TUEVDSUZJRUQQABIhCh1TRVNTSU9OX0VWRU5UX1JFTkVXQUxfUkVGVVNFRBABEhwKGFNFU1NJT05fRVZFTlRfU0lHTkVEX09VVBACKm8KCUNvbmRpdGlvbhIZChVDT05ESVRJT05fVU5TUEVDSUZJRUQQABIZChVDT05ESVRJT05fT1BFUkFUSU9OQUwQARIWChJDT05ESVRJT05fREVHUkFERUQQAhIUChBDT05ESVRJT05fT1VUQUdFEAMq7QEKBUNhdXNlEhUKEUNBVVNFX1VOU1BFQ0lGSUVEEAASFQoRQ0FVU0VfTE9DQUxfQ0xPQ0sQARIXChNDQVVTRV9MT0NBTF9ORVRXT1JLEAISFQoRQ0FVU0VfTE9DQUxfU1RBVEUQAxIVChFDQVVTRV9BUFBfVkVSU0lPThAEEhIKDkNBVVNFX1BMQVRGT1JNEAUSEAoMQ0FVU0VfUkVHSU9OEAYSEQoNQ0FVU0VfUk9MTE9VVBAHEhEKDUNBVVNFX0FDQ09VTlQQCBIQCgxDQVVTRV9TRVJWRVIQCRIRCg1DQVVTRV9VTktOT1dOEAoqnQEKBkFkdmljZRIWChJBRFZJQ0VfVU5TUEVDSUZJRUQQABIXChNBRFZJQ0VfS0VFUF9TRVNTSU9OEAESEAoMQURWSUNFX1JFTkVXEAISEQoNQURWSUNFX1VQREFURRADEg8KC0FEVklDRV9XQUlUEAQSGQoVQURWSUNFX1NXSVRDSF9ORVRXT1JLEAUSEQoNQURWSUNFX1JFTElOSxAGKq8BCghTYWZlU3RlcBIZChVTQUZFX1NURVBfVU5TUEVDSUZJRUQQABIVChFTQUZFX1NURVBfUkVGUkVTSBABEhsKF1NBRkVfU1RFUF9PVEhFUl9CUk9XU0VSEAISHAoYU0FGRV9TVEVQX1BSSVZBVEVfV0lORE9XEAMSGQoVU0FGRV9TVEVQX0NIRUNLX0NMT0NLEAQSGwoXU0FGRV9TVEVQX09USEVSX05FVFdPUksQBTLcAgoGU3RhdHVzElMKCUdldEhlYWx0aBIjLmtpbmRyZWQuc3RhdHVzLnYxLkdldEhlYWx0aFJlcXVlc3QaIS5raW5kcmVkLnN0YXR1cy52MS5HZXRIZWFsdGhSZXBseRJWCgpHZXRTdW1tYXJ5EiQua2luZHJlZC5zdGF0dXMudjEuR2V0U3VtbWFyeVJlcXVlc3QaIi5raW5kcmVkLnN0YXR1cy52MS5HZXRTdW1tYXJ5UmVwbHkSUAoIRGlhZ25vc2USIi5raW5kcmVkLnN0YXR1cy52MS5EaWFnbm9zZVJlcXVlc3QaIC5raW5kcmVkLnN0YXR1cy52MS5EaWFnbm9zZVJlcGx5ElMKCUdldFRpY2tldBIjLmtpbmRyZWQuc3RhdHVzLnYxLkdldFRpY2tldFJlcXVlc3QaIS5raW5kcmVkLnN0YXR1cy52MS5HZXRUaWNrZXRSZXBseUJgChRpby5raW5kcmVkLnN0YXR1cy52MUILU3RhdHVzUHJvdG9QAVo5ZXhhbXBsZS5pbnZhbGlkL2tpbmRyZWQvZ2VuL2dvL2tpbmRyZWQvc3RhdHVzL3YxO3N0YXR1c3YxYgZwcm90bzM", [file_kindred_handoff_v1_handoff, file_kindred_session_v1_model, file_kindred_status_v1_steps]);
 
 /**
  * Request for GetHealth.
@@ -170,6 +172,48 @@ export type Snapshot = Message<"kindred.status.v1.Snapshot"> & {
    * @generated from field: repeated kindred.status.v1.OperatorAction operator_actions = 15;
    */
   operatorActions: OperatorAction[];
+
+  /**
+   * Successes and losses at each step, by every dimension.
+   *
+   * @generated from field: repeated kindred.status.v1.UserGroup groups = 16;
+   */
+  groups: UserGroup[];
+
+  /**
+   * From GetHistory, whose `groups` have only the dimensions of a segment: the totals of each other label.
+   *
+   * @generated from field: repeated kindred.status.v1.UserGroup label_totals = 17;
+   */
+  labelTotals: UserGroup[];
+
+  /**
+   * False if `groups` is empty or was derived from the segments, because no node counted steps.
+   *
+   * @generated from field: bool counts_steps = 18;
+   */
+  countsSteps: boolean;
+
+  /**
+   * From GetHealth, the open faults and those of the last hour. From GetHistory, those of the period. Oldest first.
+   *
+   * @generated from field: repeated kindred.status.v1.Fault faults = 19;
+   */
+  faults: Fault[];
+
+  /**
+   * Deployments and restarts, oldest first.
+   *
+   * @generated from field: repeated kindred.status.v1.Marker markers = 20;
+   */
+  markers: Marker[];
+
+  /**
+   * Successes and losses over time, for the intervals of `series` that have any. Oldest first.
+   *
+   * @generated from field: repeated kindred.status.v1.StepInterval step_series = 21;
+   */
+  stepSeries: StepInterval[];
 };
 
 /**
@@ -228,7 +272,7 @@ export type Anomaly = Message<"kindred.status.v1.Anomaly"> & {
   count: bigint;
 
   /**
-   * How often it could have occurred. It is 0 for sign-outs and refused renewals.
+   * How often it could have occurred. It is 0 for sign-outs.
    *
    * @generated from field: uint64 total = 7;
    */
@@ -261,6 +305,27 @@ export type Anomaly = Message<"kindred.status.v1.Anomaly"> & {
    * @generated from field: uint64 last_seen_ms = 11;
    */
   lastSeenMs: bigint;
+
+  /**
+   * The step at which users are affected.
+   *
+   * @generated from field: kindred.status.v1.Step step = 12;
+   */
+  step: Step;
+
+  /**
+   * Who needs to know.
+   *
+   * @generated from field: kindred.status.v1.Severity severity = 13;
+   */
+  severity: Severity;
+
+  /**
+   * All labels that define the group, as in UserGroup.
+   *
+   * @generated from field: string labels = 14;
+   */
+  labels: string;
 };
 
 /**
@@ -269,6 +334,209 @@ export type Anomaly = Message<"kindred.status.v1.Anomaly"> & {
  */
 export const AnomalySchema: GenMessage<Anomaly> = /*@__PURE__*/
   messageDesc(file_kindred_status_v1_status, 3);
+
+/**
+ * The lasting record of one fault.
+ *
+ * @generated from message kindred.status.v1.Fault
+ */
+export type Fault = Message<"kindred.status.v1.Fault"> & {
+  /**
+   * Identifies the record.
+   *
+   * @generated from field: string id = 1;
+   */
+  id: string;
+
+  /**
+   * Where it is in its life.
+   *
+   * @generated from field: kindred.status.v1.FaultState state = 2;
+   */
+  state: FaultState;
+
+  /**
+   * The highest severity that it has had.
+   *
+   * @generated from field: kindred.status.v1.Severity severity = 3;
+   */
+  severity: Severity;
+
+  /**
+   * When the first users were affected, in ms since the Unix epoch. It is an estimate.
+   *
+   * @generated from field: uint64 started_ms = 4;
+   */
+  startedMs: bigint;
+
+  /**
+   * When it was detected.
+   *
+   * @generated from field: uint64 detected_ms = 5;
+   */
+  detectedMs: bigint;
+
+  /**
+   * When it was last detected.
+   *
+   * @generated from field: uint64 last_seen_ms = 6;
+   */
+  lastSeenMs: bigint;
+
+  /**
+   * When the last users were affected; 0 until it has ended.
+   *
+   * @generated from field: uint64 ended_ms = 7;
+   */
+  endedMs: bigint;
+
+  /**
+   * What is wrong and for whom, in English. It has text that clients chose.
+   *
+   * @generated from field: string cause = 8;
+   */
+  cause: string;
+
+  /**
+   * What the operator should do, in English.
+   *
+   * @generated from field: string next_step = 9;
+   */
+  nextStep: string;
+
+  /**
+   * An estimate of the affected users.
+   *
+   * @generated from field: uint64 users = 10;
+   */
+  users: bigint;
+
+  /**
+   * Ids of a few affected tickets, in hex, for GetTicket.
+   *
+   * @generated from field: repeated string tickets = 11;
+   */
+  tickets: string[];
+
+  /**
+   * The anomalies that belong to it. The first gives it its cause.
+   *
+   * @generated from field: repeated kindred.status.v1.Anomaly symptoms = 12;
+   */
+  symptoms: Anomaly[];
+
+  /**
+   * How the affected users differ from the rest, most first.
+   *
+   * @generated from field: repeated kindred.status.v1.Difference differences = 13;
+   */
+  differences: Difference[];
+
+  /**
+   * As in Loss.
+   *
+   * @generated from field: repeated fixed32 user_hashes = 14;
+   */
+  userHashes: number[];
+
+  /**
+   * The shortest window in which it has been detected.
+   *
+   * @generated from field: uint32 window_seconds = 15;
+   */
+  windowSeconds: number;
+
+  /**
+   * When a user was last affected.
+   *
+   * @generated from field: uint64 last_loss_ms = 16;
+   */
+  lastLossMs: bigint;
+};
+
+/**
+ * Describes the message kindred.status.v1.Fault.
+ * Use `create(FaultSchema)` to create a new message.
+ */
+export const FaultSchema: GenMessage<Fault> = /*@__PURE__*/
+  messageDesc(file_kindred_status_v1_status, 4);
+
+/**
+ * A label that is more common among the affected users than among the rest.
+ *
+ * @generated from message kindred.status.v1.Difference
+ */
+export type Difference = Message<"kindred.status.v1.Difference"> & {
+  /**
+   * The label's dimension.
+   *
+   * @generated from field: string dimension = 1;
+   */
+  dimension: string;
+
+  /**
+   * Its value.
+   *
+   * @generated from field: string value = 2;
+   */
+  value: string;
+
+  /**
+   * The percentage of the affected users who have it.
+   *
+   * @generated from field: uint32 affected_percent = 3;
+   */
+  affectedPercent: number;
+
+  /**
+   * The percentage of the other users who have it.
+   *
+   * @generated from field: uint32 others_percent = 4;
+   */
+  othersPercent: number;
+};
+
+/**
+ * Describes the message kindred.status.v1.Difference.
+ * Use `create(DifferenceSchema)` to create a new message.
+ */
+export const DifferenceSchema: GenMessage<Difference> = /*@__PURE__*/
+  messageDesc(file_kindred_status_v1_status, 5);
+
+/**
+ * A deployment or a restart.
+ *
+ * @generated from message kindred.status.v1.Marker
+ */
+export type Marker = Message<"kindred.status.v1.Marker"> & {
+  /**
+   * When, in ms since the Unix epoch.
+   *
+   * @generated from field: uint64 wall_ms = 1;
+   */
+  wallMs: bigint;
+
+  /**
+   * "node NAME" or "gateway NAME".
+   *
+   * @generated from field: string subject = 2;
+   */
+  subject: string;
+
+  /**
+   * What it did, in English, such as "started with release 1.2.0".
+   *
+   * @generated from field: string change = 3;
+   */
+  change: string;
+};
+
+/**
+ * Describes the message kindred.status.v1.Marker.
+ * Use `create(MarkerSchema)` to create a new message.
+ */
+export const MarkerSchema: GenMessage<Marker> = /*@__PURE__*/
+  messageDesc(file_kindred_status_v1_status, 6);
 
 /**
  * The session events that share a reason and an app.
@@ -324,7 +592,7 @@ export type SessionCount = Message<"kindred.status.v1.SessionCount"> & {
  * Use `create(SessionCountSchema)` to create a new message.
  */
 export const SessionCountSchema: GenMessage<SessionCount> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 4);
+  messageDesc(file_kindred_status_v1_status, 7);
 
 /**
  * The recent past.
@@ -359,6 +627,20 @@ export type Baseline = Message<"kindred.status.v1.Baseline"> & {
    * @generated from field: repeated kindred.status.v1.SessionCount expected_renewals = 4;
    */
   expectedRenewals: SessionCount[];
+
+  /**
+   * Its successes and losses, by the dimensions of a segment.
+   *
+   * @generated from field: repeated kindred.status.v1.UserGroup groups = 5;
+   */
+  groups: UserGroup[];
+
+  /**
+   * The totals of each other label.
+   *
+   * @generated from field: repeated kindred.status.v1.UserGroup label_totals = 6;
+   */
+  labelTotals: UserGroup[];
 };
 
 /**
@@ -366,7 +648,7 @@ export type Baseline = Message<"kindred.status.v1.Baseline"> & {
  * Use `create(BaselineSchema)` to create a new message.
  */
 export const BaselineSchema: GenMessage<Baseline> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 5);
+  messageDesc(file_kindred_status_v1_status, 8);
 
 /**
  * Calls with which an operator changed or exported something. They name no account.
@@ -422,7 +704,7 @@ export type OperatorAction = Message<"kindred.status.v1.OperatorAction"> & {
  * Use `create(OperatorActionSchema)` to create a new message.
  */
 export const OperatorActionSchema: GenMessage<OperatorAction> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 6);
+  messageDesc(file_kindred_status_v1_status, 9);
 
 /**
  * The pairings that share a region, platform, app version and policy cohort.
@@ -576,7 +858,7 @@ export type Segment = Message<"kindred.status.v1.Segment"> & {
  * Use `create(SegmentSchema)` to create a new message.
  */
 export const SegmentSchema: GenMessage<Segment> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 7);
+  messageDesc(file_kindred_status_v1_status, 10);
 
 /**
  * The attempts that ended at one stage for one reason.
@@ -618,7 +900,7 @@ export type ReasonCount = Message<"kindred.status.v1.ReasonCount"> & {
  * Use `create(ReasonCountSchema)` to create a new message.
  */
 export const ReasonCountSchema: GenMessage<ReasonCount> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 8);
+  messageDesc(file_kindred_status_v1_status, 11);
 
 /**
  * A histogram of how long one stage took.
@@ -646,7 +928,7 @@ export type StageLatency = Message<"kindred.status.v1.StageLatency"> & {
  * Use `create(StageLatencySchema)` to create a new message.
  */
 export const StageLatencySchema: GenMessage<StageLatency> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 9);
+  messageDesc(file_kindred_status_v1_status, 12);
 
 /**
  * Totals of all segments for a part of the window.
@@ -716,7 +998,7 @@ export type Interval = Message<"kindred.status.v1.Interval"> & {
  * Use `create(IntervalSchema)` to create a new message.
  */
 export const IntervalSchema: GenMessage<Interval> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 10);
+  messageDesc(file_kindred_status_v1_status, 13);
 
 /**
  * The public part of an open incident.
@@ -751,7 +1033,42 @@ export type IncidentNotice = Message<"kindred.status.v1.IncidentNotice"> & {
  * Use `create(IncidentNoticeSchema)` to create a new message.
  */
 export const IncidentNoticeSchema: GenMessage<IncidentNotice> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 11);
+  messageDesc(file_kindred_status_v1_status, 14);
+
+/**
+ * An operator's update to an open incident.
+ *
+ * @generated from message kindred.status.v1.IncidentUpdate
+ */
+export type IncidentUpdate = Message<"kindred.status.v1.IncidentUpdate"> & {
+  /**
+   * Incident id.
+   *
+   * @generated from field: uint64 incident = 1;
+   */
+  incident: bigint;
+
+  /**
+   * When it was posted, in ms since the Unix epoch.
+   *
+   * @generated from field: uint64 wall_ms = 2;
+   */
+  wallMs: bigint;
+
+  /**
+   * The operator's message. Display it as plain text.
+   *
+   * @generated from field: string message = 3;
+   */
+  message: string;
+};
+
+/**
+ * Describes the message kindred.status.v1.IncidentUpdate.
+ * Use `create(IncidentUpdateSchema)` to create a new message.
+ */
+export const IncidentUpdateSchema: GenMessage<IncidentUpdate> = /*@__PURE__*/
+  messageDesc(file_kindred_status_v1_status, 15);
 
 /**
  * Request for GetSummary.
@@ -766,7 +1083,7 @@ export type GetSummaryRequest = Message<"kindred.status.v1.GetSummaryRequest"> &
  * Use `create(GetSummaryRequestSchema)` to create a new message.
  */
 export const GetSummaryRequestSchema: GenMessage<GetSummaryRequest> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 12);
+  messageDesc(file_kindred_status_v1_status, 16);
 
 /**
  * Reply to GetSummary.
@@ -808,6 +1125,34 @@ export type GetSummaryReply = Message<"kindred.status.v1.GetSummaryReply"> & {
    * @generated from field: uint64 server_time_ms = 5;
    */
   serverTimeMs: bigint;
+
+  /**
+   * How well linking a device works, without its history.
+   *
+   * @generated from field: kindred.status.v1.Condition linking = 6;
+   */
+  linking: Condition;
+
+  /**
+   * How well new devices get their history.
+   *
+   * @generated from field: kindred.status.v1.Condition history = 7;
+   */
+  history: Condition;
+
+  /**
+   * How well devices sign in and stay connected.
+   *
+   * @generated from field: kindred.status.v1.Condition sessions = 8;
+   */
+  sessions: Condition;
+
+  /**
+   * What operators have posted to the open incidents, newest first.
+   *
+   * @generated from field: repeated kindred.status.v1.IncidentUpdate incident_updates = 9;
+   */
+  incidentUpdates: IncidentUpdate[];
 };
 
 /**
@@ -815,7 +1160,7 @@ export type GetSummaryReply = Message<"kindred.status.v1.GetSummaryReply"> & {
  * Use `create(GetSummaryReplySchema)` to create a new message.
  */
 export const GetSummaryReplySchema: GenMessage<GetSummaryReply> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 13);
+  messageDesc(file_kindred_status_v1_status, 17);
 
 /**
  * What a client saw.
@@ -906,7 +1251,7 @@ export type DiagnoseRequest = Message<"kindred.status.v1.DiagnoseRequest"> & {
  * Use `create(DiagnoseRequestSchema)` to create a new message.
  */
 export const DiagnoseRequestSchema: GenMessage<DiagnoseRequest> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 14);
+  messageDesc(file_kindred_status_v1_status, 18);
 
 /**
  * Reply to Diagnose.
@@ -969,6 +1314,13 @@ export type DiagnoseReply = Message<"kindred.status.v1.DiagnoseReply"> & {
    * @generated from field: string device = 8;
    */
   device: string;
+
+  /**
+   * What the user can try without risk to any session, in order. Empty if nothing on the user's side can help.
+   *
+   * @generated from field: repeated kindred.status.v1.SafeStep steps = 9;
+   */
+  steps: SafeStep[];
 };
 
 /**
@@ -976,7 +1328,7 @@ export type DiagnoseReply = Message<"kindred.status.v1.DiagnoseReply"> & {
  * Use `create(DiagnoseReplySchema)` to create a new message.
  */
 export const DiagnoseReplySchema: GenMessage<DiagnoseReply> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 15);
+  messageDesc(file_kindred_status_v1_status, 19);
 
 /**
  * The failure rate of one group of attempts, and of the attempts that it was compared with.
@@ -985,8 +1337,8 @@ export const DiagnoseReplySchema: GenMessage<DiagnoseReply> = /*@__PURE__*/
  */
 export type Evidence = Message<"kindred.status.v1.Evidence"> & {
   /**
-   * "region", "home_region", "platform", "app_version", "approver_platform", "approver_app_version", "policy_version"
-   * or "all".
+   * "region", "home_region", "platform", "app_version", "approver_platform", "approver_app_version",
+   * "policy_version", another dimension such as "browser", or "all".
    *
    * @generated from field: string dimension = 1;
    */
@@ -1040,7 +1392,7 @@ export type Evidence = Message<"kindred.status.v1.Evidence"> & {
  * Use `create(EvidenceSchema)` to create a new message.
  */
 export const EvidenceSchema: GenMessage<Evidence> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 16);
+  messageDesc(file_kindred_status_v1_status, 20);
 
 /**
  * Request for GetTicket.
@@ -1061,7 +1413,7 @@ export type GetTicketRequest = Message<"kindred.status.v1.GetTicketRequest"> & {
  * Use `create(GetTicketRequestSchema)` to create a new message.
  */
 export const GetTicketRequestSchema: GenMessage<GetTicketRequest> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 17);
+  messageDesc(file_kindred_status_v1_status, 21);
 
 /**
  * Reply to GetTicket.
@@ -1209,7 +1561,7 @@ export type GetTicketReply = Message<"kindred.status.v1.GetTicketReply"> & {
  * Use `create(GetTicketReplySchema)` to create a new message.
  */
 export const GetTicketReplySchema: GenMessage<GetTicketReply> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 18);
+  messageDesc(file_kindred_status_v1_status, 22);
 
 /**
  * A call about a ticket that was refused.
@@ -1244,7 +1596,7 @@ export type TicketRefusal = Message<"kindred.status.v1.TicketRefusal"> & {
  * Use `create(TicketRefusalSchema)` to create a new message.
  */
 export const TicketRefusalSchema: GenMessage<TicketRefusal> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 19);
+  messageDesc(file_kindred_status_v1_status, 23);
 
 /**
  * A history handoff as an operator sees it.
@@ -1279,7 +1631,7 @@ export type HandoffSummary = Message<"kindred.status.v1.HandoffSummary"> & {
  * Use `create(HandoffSummarySchema)` to create a new message.
  */
 export const HandoffSummarySchema: GenMessage<HandoffSummary> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 20);
+  messageDesc(file_kindred_status_v1_status, 24);
 
 /**
  * A step of linking a device.
@@ -1459,6 +1811,13 @@ export enum Outcome {
    * @generated from enum value: OUTCOME_RENEWAL_STOPPED = 10;
    */
   RENEWAL_STOPPED = 10,
+
+  /**
+   * Any other. The anomaly's step and reason describe it.
+   *
+   * @generated from enum value: OUTCOME_OTHER = 11;
+   */
+  OTHER = 11,
 }
 
 /**
@@ -1466,6 +1825,81 @@ export enum Outcome {
  */
 export const OutcomeSchema: GenEnum<Outcome> = /*@__PURE__*/
   enumDesc(file_kindred_status_v1_status, 2);
+
+/**
+ * Who needs to know of a fault.
+ *
+ * @generated from enum kindred.status.v1.Severity
+ */
+export enum Severity {
+  /**
+   * A notice, which only operators see. Users may not be affected.
+   *
+   * @generated from enum value: SEVERITY_UNSPECIFIED = 0;
+   */
+  UNSPECIFIED = 0,
+
+  /**
+   * Users are told, but nobody is paged.
+   *
+   * @generated from enum value: SEVERITY_WARNING = 1;
+   */
+  WARNING = 1,
+
+  /**
+   * Users are told, and an alert pages.
+   *
+   * @generated from enum value: SEVERITY_CRITICAL = 2;
+   */
+  CRITICAL = 2,
+
+  /**
+   * The same, and most users of a step are affected.
+   *
+   * @generated from enum value: SEVERITY_OUTAGE = 3;
+   */
+  OUTAGE = 3,
+}
+
+/**
+ * Describes the enum kindred.status.v1.Severity.
+ */
+export const SeveritySchema: GenEnum<Severity> = /*@__PURE__*/
+  enumDesc(file_kindred_status_v1_status, 3);
+
+/**
+ * Where a fault is in its life.
+ *
+ * @generated from enum kindred.status.v1.FaultState
+ */
+export enum FaultState {
+  /**
+   * It is active: users are being affected.
+   *
+   * @generated from enum value: FAULT_STATE_UNSPECIFIED = 0;
+   */
+  UNSPECIFIED = 0,
+
+  /**
+   * No user has been affected lately, but it may return.
+   *
+   * @generated from enum value: FAULT_STATE_RECOVERING = 1;
+   */
+  RECOVERING = 1,
+
+  /**
+   * It is over.
+   *
+   * @generated from enum value: FAULT_STATE_ENDED = 2;
+   */
+  ENDED = 2,
+}
+
+/**
+ * Describes the enum kindred.status.v1.FaultState.
+ */
+export const FaultStateSchema: GenEnum<FaultState> = /*@__PURE__*/
+  enumDesc(file_kindred_status_v1_status, 4);
 
 /**
  * What happened to a session.
@@ -1499,7 +1933,7 @@ export enum SessionEvent {
  * Describes the enum kindred.status.v1.SessionEvent.
  */
 export const SessionEventSchema: GenEnum<SessionEvent> = /*@__PURE__*/
-  enumDesc(file_kindred_status_v1_status, 3);
+  enumDesc(file_kindred_status_v1_status, 5);
 
 /**
  * How well linking works.
@@ -1540,7 +1974,7 @@ export enum Condition {
  * Describes the enum kindred.status.v1.Condition.
  */
 export const ConditionSchema: GenEnum<Condition> = /*@__PURE__*/
-  enumDesc(file_kindred_status_v1_status, 4);
+  enumDesc(file_kindred_status_v1_status, 6);
 
 /**
  * The most likely cause of a failure.
@@ -1630,7 +2064,7 @@ export enum Cause {
  * Describes the enum kindred.status.v1.Cause.
  */
 export const CauseSchema: GenEnum<Cause> = /*@__PURE__*/
-  enumDesc(file_kindred_status_v1_status, 5);
+  enumDesc(file_kindred_status_v1_status, 7);
 
 /**
  * What the user should do.
@@ -1692,7 +2126,62 @@ export enum Advice {
  * Describes the enum kindred.status.v1.Advice.
  */
 export const AdviceSchema: GenEnum<Advice> = /*@__PURE__*/
-  enumDesc(file_kindred_status_v1_status, 6);
+  enumDesc(file_kindred_status_v1_status, 8);
+
+/**
+ * Something that a user can try without risk to any session.
+ *
+ * @generated from enum kindred.status.v1.SafeStep
+ */
+export enum SafeStep {
+  /**
+   * Never sent.
+   *
+   * @generated from enum value: SAFE_STEP_UNSPECIFIED = 0;
+   */
+  UNSPECIFIED = 0,
+
+  /**
+   * Refresh the page, or restart the app.
+   *
+   * @generated from enum value: SAFE_STEP_REFRESH = 1;
+   */
+  REFRESH = 1,
+
+  /**
+   * Try another browser.
+   *
+   * @generated from enum value: SAFE_STEP_OTHER_BROWSER = 2;
+   */
+  OTHER_BROWSER = 2,
+
+  /**
+   * Try a private window.
+   *
+   * @generated from enum value: SAFE_STEP_PRIVATE_WINDOW = 3;
+   */
+  PRIVATE_WINDOW = 3,
+
+  /**
+   * Check the device's clock.
+   *
+   * @generated from enum value: SAFE_STEP_CHECK_CLOCK = 4;
+   */
+  CHECK_CLOCK = 4,
+
+  /**
+   * Try another network.
+   *
+   * @generated from enum value: SAFE_STEP_OTHER_NETWORK = 5;
+   */
+  OTHER_NETWORK = 5,
+}
+
+/**
+ * Describes the enum kindred.status.v1.SafeStep.
+ */
+export const SafeStepSchema: GenEnum<SafeStep> = /*@__PURE__*/
+  enumDesc(file_kindred_status_v1_status, 9);
 
 /**
  * Any node answers any call, from the counts of all nodes that it can reach. No call needs a quorum.

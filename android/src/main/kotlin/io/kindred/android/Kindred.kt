@@ -23,10 +23,14 @@ import io.kindred.android.session.toAccount
 import io.kindred.android.session.toState
 import io.kindred.android.session.unlink
 import io.kindred.android.session.unlinkOthers
+import io.kindred.android.status.diagnose
+import io.kindred.android.status.healthHeaders
+import io.kindred.android.status.report
+import io.kindred.android.status.serviceStatus
+import io.kindred.android.status.toSignOutWarning
 import io.kindred.android.transport.Gateway
 import io.kindred.android.transport.bare
 import io.kindred.android.transport.origin
-import io.kindred.android.transport.serviceStatus
 import kotlinx.coroutines.flow.Flow
 import kotlinx.coroutines.flow.catch
 import kotlinx.coroutines.flow.distinctUntilChanged
@@ -99,6 +103,22 @@ public class Kindred(
             configuredCluster = clusterId?.let { parseId(it, "clusterId") },
             timeout = { this.timeout },
         )
+
+    init {
+        gateway.headers = healthHeaders(device, emptyMap())
+    }
+
+    /**
+     * Up to four labels by which health groups this device, such as a release channel. The library adds `os` and
+     * `os_version`. A name has 1 to 24 of the characters `a-z`, `0-9` and `_`, and a value 1 to 64 bytes. Setting
+     * others throws [KindredException.InvalidInput]. Never put a user's id in a label.
+     */
+    @Volatile
+    public var labels: Map<String, String> = emptyMap()
+        set(value) {
+            gateway.headers = healthHeaders(client.device, value)
+            field = value.toMap()
+        }
 
     /** Sends history to companions after they are linked. */
     public val handoffs: Handoffs = Handoffs(client)
@@ -220,7 +240,7 @@ public class Kindred(
     public suspend fun objectToRecovery(id: String): Boolean = client.identity().objectToRecovery(id)
 
     /**
-     * Ends this device's session. The next [signIn], on any phone, has no waiting period.
+     * Ends this device's session. The next [signIn], on any phone, has no waiting period. Call [signOutWarning] first.
      *
      * ```kotlin
      * suspend fun logOut(kindred: Kindred, confirm: suspend (String) -> Boolean) {
@@ -265,8 +285,9 @@ public class Kindred(
 
     /**
      * Returns an interceptor for `OkHttpClient.Builder.addInterceptor`. It authorizes the requests to the origin of
-     * [apiUrl] and no others. After a 401, it repeats a request with the server's nonce or a renewed token. Do not add
-     * it to the client that this `Kindred` uses.
+     * [apiUrl] and no others. After a 401, it repeats a request with the server's nonce or a renewed token. While the
+     * API rejects new tokens too, renewals back off and the app gets the 401. Do not add it to the client that this
+     * `Kindred` uses.
      *
      * ```kotlin
      * import okhttp3.OkHttpClient
@@ -298,6 +319,24 @@ public class Kindred(
 
     /** Asks the service about its condition, without a session. An outage is an answer here, not an exception. */
     public suspend fun status(): ServiceStatus = gateway.serviceStatus(client.operation(Purpose.READ_ACCOUNT))
+
+    /** Returns a warning to show before [signOut] if the service has a problem or is unreachable, and else null. */
+    public suspend fun signOutWarning(): SignOutWarning? = status().toSignOutWarning()
+
+    /**
+     * Finds the most likely cause of a failure. It needs no session, does not retry, and answers even in an outage.
+     * The cluster counts the report, so call it once for a failure that the user sees.
+     *
+     * @param failure What a call has thrown. Null with a [stage] reports that this step hangs.
+     * @param stage The step that failed. A failure of [scan] or [LinkRequest.approve] knows its own. Otherwise the
+     *   default is [Diagnosis.Stage.SESSION] on a device with a session.
+     * @param isOffline Whether `ConnectivityManager` reports no network. Only then is silence blamed on the network.
+     */
+    public suspend fun diagnose(
+        failure: KindredException? = null,
+        stage: Diagnosis.Stage? = null,
+        isOffline: Boolean = false,
+    ): Diagnosis = gateway.diagnose(client.report(failure, stage), isOffline, client.operation(Purpose.READ_ACCOUNT))
 }
 
 private fun parseUrl(url: String, field: String): HttpUrl =

@@ -1,5 +1,6 @@
 package io.kindred.android
 
+import io.kindred.android.status.LinkStep
 import io.kindred.session.v1.Tombstone
 import java.io.IOException
 import kotlin.time.Duration
@@ -28,6 +29,9 @@ public sealed class KindredException(
     public val metadata: Map<String, String> = emptyMap(),
     cause: Throwable? = null,
 ) : IOException("$reason: $advice", cause) {
+    /** Where a link failed, for [Kindred.diagnose]. */
+    @Transient internal var linkStep: LinkStep? = null
+
     /** Whether the same call may succeed later. */
     public val isRetryable: Boolean
         get() = (this is Unavailable && !isFinal) || this is PromptRefused || reason == Reason.KEY_LOCKED

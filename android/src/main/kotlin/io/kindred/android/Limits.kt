@@ -9,6 +9,8 @@ internal object Limits {
     const val ID_BYTES = 16
     const val ACCOUNT_BYTES = 64
     const val LABEL_BYTES = 64
+    const val LABEL_NAME_BYTES = 24
+    const val APP_LABELS = 4
     const val NAME_BYTES = 128
     const val ENVELOPE_BYTES = 64 * 1024
     const val PASTED_CODE_BYTES = 256
@@ -43,4 +45,10 @@ internal object Limits {
 
     val BACKOFF_MIN = 100.milliseconds
     val BACKOFF_MAX = 8.seconds
+
+    /** The backoff between renewals while a server rejects each new token. */
+    val REJECTED_TOKEN_BACKOFF = 1.minutes..5.minutes
+
+    /** The backoff between renewals while the cluster refuses them. */
+    val REFUSED_RENEWAL_BACKOFF = 2.seconds..1.minutes
 }

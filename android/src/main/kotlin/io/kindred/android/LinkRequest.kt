@@ -6,6 +6,7 @@ import io.kindred.android.encoding.parseId
 import io.kindred.android.encoding.toByteString
 import io.kindred.android.session.Decision
 import io.kindred.android.session.toDescription
+import io.kindred.android.status.LinkStep
 import io.kindred.pairing.v1.NetworkMatch
 import io.kindred.pairing.v1.ScanTicketReply
 
@@ -14,6 +15,7 @@ public class LinkRequest internal constructor(
     private val decision: Decision,
     scanned: ScanTicketReply,
     devices: List<Device>,
+    private val region: String,
 ) {
     /** The ticket's id. Log it, because an operator can look up a stuck pairing by it. */
     public val ticket: String = decision.ticket.hex()
@@ -29,6 +31,9 @@ public class LinkRequest internal constructor(
 
     /** What the gateways observed about the two devices, or null if they reported nothing. */
     public val context: RequestContext? = if (scanned.hasContext()) contextOf(scanned) else null
+
+    /** Whether an incident is open. Fake codes are more common then, so warn the owner more strongly. */
+    public val duringIncident: Boolean = scanned.isDuringIncident
 
     /** If it is present, approve only after the owner has confirmed that the companion shows the same four digits. */
     public val number: String? = decision.number
@@ -68,7 +73,9 @@ public class LinkRequest internal constructor(
      */
     public suspend fun approve(envelope: ByteArray = ByteArray(0), replaces: String? = null): String {
         if (envelope.size > Limits.ENVELOPE_BYTES) throw invalid("envelope", "at most ${Limits.ENVELOPE_BYTES} bytes")
-        return decision.approve(envelope.toByteString(), replaces?.let { parseId(it, "replaces") } ?: ByteString.EMPTY)
+        val replaced = replaces?.let { parseId(it, "replaces") } ?: ByteString.EMPTY
+        val step = LinkStep(Diagnosis.Stage.APPROVE, region, device)
+        return step.attempt { decision.approve(envelope.toByteString(), replaced) }
     }
 
     /** Refuses the link. The companion gets [Reason.TICKET_DENIED]. It is safe to repeat after any failure. */

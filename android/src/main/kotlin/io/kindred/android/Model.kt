@@ -150,38 +150,3 @@ public enum class UnlinkResult {
     /** The account's home region is unreachable. Gateways deny the session until that region decides. */
     SUSPENDED,
 }
-
-/**
- * A declared disruption of the service. While it is open, calls that are hard to undo need a confirmation.
- *
- * @property id Pass it as `confirmIncident` once the user has agreed to go on.
- * @property message The explanation for users.
- */
-public data class Incident(val id: String, val message: String)
-
-/**
- * What the service reports about itself. Show it before a sign-out, and when linking fails.
- *
- * @property condition How well linking works.
- * @property message A few sentences of English for the user.
- * @property incidents The open incidents. The list is also empty if the service is unreachable.
- */
-public data class ServiceStatus(val condition: Condition, val message: String, val incidents: List<Incident>) {
-    /** How well linking works. */
-    public enum class Condition {
-        /** Linking works. */
-        OPERATIONAL,
-
-        /** Some users are affected, or an incident is open. */
-        DEGRADED,
-
-        /** Most attempts fail. */
-        OUTAGE,
-
-        /** There were too few attempts to tell. */
-        UNKNOWN,
-
-        /** This device cannot reach the gateway, or the gateway cannot reach the cluster. */
-        UNREACHABLE,
-    }
-}

@@ -107,6 +107,10 @@ class AccountTest {
         val incident = eventually { runCatching { phone.kindred.status().incidents.single() }.getOrNull() }
         try {
             assertEquals("Linking is slow.", incident.message)
+            Cluster.ctl("incident", "update", incident.id, "--message", "A fix is on its way.")
+            val update = eventually { phone.kindred.signOutWarning()?.status?.updates?.firstOrNull() }
+            assertEquals(incident.id to "A fix is on its way.", update.incident to update.message)
+            assertEquals(true, Cluster.companion { phone.kindred.scan(it.field("qr")).duringIncident })
             assertEquals(incident, failure<KindredException.IncidentOpen> { phone.kindred.unlinkOthers() }.incident)
             phone.kindred.unlinkOthers(incident.id)
             failure<KindredException.IncidentOpen> {

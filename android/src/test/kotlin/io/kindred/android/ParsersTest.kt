@@ -56,6 +56,7 @@ class ParsersTest {
         val forms = listOf(payload, link + payload, link + URLEncoder.encode(payload, "UTF-8"))
         val text = wrappings.random(random)(forms.random(random))
         assertEquals(text, qr, parseScanInput(text))
+        assertEquals("eu", (parseScanInput(payload) as ScanInput.Qr).region)
         assertEquals(qr, parseScanInput("[${payload.take(30)}…]($payload)"))
         failure<KindredException.InvalidInput> { parseScanInput("$payload ${newQr().second}") }
     }

@@ -128,6 +128,16 @@ class TokensTest {
     }
 
     @Test
+    fun `an API that rejects every token causes few renewals, and hides no sign-out`() = test {
+        val session = phone.signIn()
+        val url = serve { 401 }
+        repeat(20) { assertEquals(401, api(url).post(url).await().code()) }
+        assertTrue("${phone.renewals} renewals", phone.renewals.get() <= 5)
+        Cluster.ctl("account", session.account, "sign-out-primary")
+        failure<KindredException.SignedOut> { while (true) phone.deviceIds().also { delay(100) } }
+    }
+
+    @Test
     fun `a token that is due is renewed, or else still used`() = test {
         phone.signIn()
         suspend fun age() =

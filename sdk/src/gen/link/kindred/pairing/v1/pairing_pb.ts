@@ -15,7 +15,7 @@ import type { Message, UnknownEnum } from "@bufbuild/protobuf";
  * Describes the file kindred/pairing/v1/pairing.proto.
  */
 export const file_kindred_pairing_v1_pairing: GenFile = /*@__PURE__*/
-  fileDesc(toBase64("%0a%20kindred/pairing/v1/pairing.proto%12%12kindred.pairing.v1%22I%0a%09Requester%12%2a%0a%06device%18%01%20%01%28%0b2%1a.kindred.session.v1.Device%12%10%0a%08location%18%02%20%01%28%09%22%c6%01%0a%11OpenTicketRequest%12.%0a%05proof%18%01%20%01%28%0b2%1f.kindred.session.v1.DeviceProof%12%12%0a%0adevice_key%18%02%20%01%28%0c%120%0a%09requester%18%03%20%01%28%0b2%1d.kindred.pairing.v1.Requester%12%2a%0a%06method%18%3c%20%01%28%0e2%1a.kindred.pairing.v1.Method%12%0f%0a%07account%18%3d%20%01%28%0c%22%b6%01%0a%0fOpenTicketReply%12%0e%0a%06ticket%18%01%20%01%28%0c%12%14%0a%0cwatch_secret%18%02%20%01%28%0c%12%11%0a%09reference%18%03%20%01%28%0c%12%12%0a%0aqr_payload%18%04%20%01%28%09%12%18%0a%10reference_ttl_ms%18%05%20%01%28%04%12%15%0a%0dticket_ttl_ms%18%06%20%01%28%04%12%0c%0a%04code%18%3c%20%01%28%09%12%17%0a%0epolicy_version%18%ac%02%20%01%28%04%22x%0a%12WatchTicketRequest%12%0e%0a%06ticket%18%01%20%01%28%0c%12%16%0a%0cwatch_secret%18%02%20%01%28%0cH%00%120%0a%05proof%18%03%20%01%28%0b2%1f.kindred.session.v1.DeviceProofH%00B%08%0a%06access%22%ec%02%0a%10WatchTicketReply%12.%0a%07offered%18%01%20%01%28%0b2%1b.kindred.pairing.v1.OfferedH%00%12.%0a%07scanned%18%02%20%01%28%0b2%1b.kindred.pairing.v1.ScannedH%00%120%0a%08approved%18%03%20%01%28%0b2%1c.kindred.pairing.v1.ApprovedH%00%12%2c%0a%06linked%18%04%20%01%28%0b2%1a.kindred.pairing.v1.LinkedH%00%12%2c%0a%07refused%18%05%20%01%28%0b2%19.kindred.error.v1.RefusalH%00%122%0a%09contested%18%3c%20%01%28%0b2%1d.kindred.pairing.v1.ContestedH%00%12%15%0a%0dticket_ttl_ms%18%06%20%01%28%04%12%16%0a%0eticket_version%18%07%20%01%28%04B%07%0a%05event%22X%0a%07Offered%12%11%0a%09reference%18%01%20%01%28%0c%12%12%0a%0aqr_payload%18%02%20%01%28%09%12%18%0a%10reference_ttl_ms%18%03%20%01%28%04%12%0c%0a%04code%18%3c%20%01%28%09%22%20%0a%07Scanned%12%15%0a%0cnumber_match%18%ac%02%20%01%28%08%22%0b%0a%09Contested%22%0a%0a%08Approved%22%a7%01%0a%06Linked%12%0f%0a%07account%18%01%20%01%28%0c%12%2c%0a%07receipt%18%02%20%01%28%0b2%1b.kindred.pairing.v1.Receipt%12%0f%0a%07session%18%03%20%01%28%0c%12%10%0a%08envelope%18%04%20%01%28%0c%12%29%0a%05token%18%82%01%20%01%28%0b2%19.kindred.session.v1.Token%12%10%0a%07listing%18%83%01%20%01%28%0c%22%c9%01%0a%07Receipt%12%0f%0a%07session%18%01%20%01%28%0c%12%0b%0a%03seq%18%02%20%01%28%04%12%16%0a%0eversion_before%18%03%20%01%28%04%12%15%0a%0dversion_after%18%04%20%01%28%04%12%14%0a%0cdigest_after%18%05%20%01%28%0c%12%17%0a%0fsessions_before%18%06%20%03%28%0c%12%16%0a%0esessions_after%18%07%20%03%28%0c%12%11%0a%09log_index%18%08%20%01%28%04%12%17%0a%0epolicy_version%18%ac%02%20%01%28%04%22U%0a%13CancelTicketRequest%12.%0a%05proof%18%01%20%01%28%0b2%1f.kindred.session.v1.DeviceProof%12%0e%0a%06ticket%18%02%20%01%28%0c%22%ae%01%0a%11CancelTicketReply%122%0a%09cancelled%18%01%20%01%28%0b2%1d.kindred.pairing.v1.CancelledH%00%12%2c%0a%06linked%18%02%20%01%28%0b2%1a.kindred.pairing.v1.LinkedH%00%12%2c%0a%07refused%18%03%20%01%28%0b2%19.kindred.error.v1.RefusalH%00B%09%0a%07outcome%22%0b%0a%09Cancelled%2a2%0a%06Method%12%16%0a%12METHOD_UNSPECIFIED%10%00%12%06%0a%02QR%10%01%12%08%0a%04CODE%10%022%a2%02%0a%07Pairing%12X%0a%0aOpenTicket%12%25.kindred.pairing.v1.OpenTicketRequest%1a%23.kindred.pairing.v1.OpenTicketReply%12%5d%0a%0bWatchTicket%12%26.kindred.pairing.v1.WatchTicketRequest%1a%24.kindred.pairing.v1.WatchTicketReply0%01%12%5e%0a%0cCancelTicket%12%27.kindred.pairing.v1.CancelTicketRequest%1a%25.kindred.pairing.v1.CancelTicketReplyb%06proto3"), [file_kindred_error_v1_error, file_kindred_session_v1_model]);
+  fileDesc(toBase64("%0a%20kindred/pairing/v1/pairing.proto%12%12kindred.pairing.v1%227%0a%09Requester%12%2a%0a%06device%18%01%20%01%28%0b2%1a.kindred.session.v1.Device%22%c6%01%0a%11OpenTicketRequest%12.%0a%05proof%18%01%20%01%28%0b2%1f.kindred.session.v1.DeviceProof%12%12%0a%0adevice_key%18%02%20%01%28%0c%120%0a%09requester%18%03%20%01%28%0b2%1d.kindred.pairing.v1.Requester%12%2a%0a%06method%18%3c%20%01%28%0e2%1a.kindred.pairing.v1.Method%12%0f%0a%07account%18%3d%20%01%28%0c%22%8d%01%0a%0fOpenTicketReply%12%0e%0a%06ticket%18%01%20%01%28%0c%12%12%0a%0aqr_payload%18%04%20%01%28%09%12%18%0a%10reference_ttl_ms%18%05%20%01%28%04%12%15%0a%0dticket_ttl_ms%18%06%20%01%28%04%12%0c%0a%04code%18%3c%20%01%28%09%12%17%0a%0epolicy_version%18%ac%02%20%01%28%04%22%60%0a%12WatchTicketRequest%12%0e%0a%06ticket%18%01%20%01%28%0c%120%0a%05proof%18%03%20%01%28%0b2%1f.kindred.session.v1.DeviceProofH%00B%08%0a%06access%22%ec%02%0a%10WatchTicketReply%12.%0a%07offered%18%01%20%01%28%0b2%1b.kindred.pairing.v1.OfferedH%00%12.%0a%07scanned%18%02%20%01%28%0b2%1b.kindred.pairing.v1.ScannedH%00%120%0a%08approved%18%03%20%01%28%0b2%1c.kindred.pairing.v1.ApprovedH%00%12%2c%0a%06linked%18%04%20%01%28%0b2%1a.kindred.pairing.v1.LinkedH%00%12%2c%0a%07refused%18%05%20%01%28%0b2%19.kindred.error.v1.RefusalH%00%122%0a%09contested%18%3c%20%01%28%0b2%1d.kindred.pairing.v1.ContestedH%00%12%15%0a%0dticket_ttl_ms%18%06%20%01%28%04%12%16%0a%0eticket_version%18%07%20%01%28%04B%07%0a%05event%22E%0a%07Offered%12%12%0a%0aqr_payload%18%02%20%01%28%09%12%18%0a%10reference_ttl_ms%18%03%20%01%28%04%12%0c%0a%04code%18%3c%20%01%28%09%22%20%0a%07Scanned%12%15%0a%0cnumber_match%18%ac%02%20%01%28%08%22%0b%0a%09Contested%22%0a%0a%08Approved%22%a7%01%0a%06Linked%12%0f%0a%07account%18%01%20%01%28%0c%12%2c%0a%07receipt%18%02%20%01%28%0b2%1b.kindred.pairing.v1.Receipt%12%0f%0a%07session%18%03%20%01%28%0c%12%10%0a%08envelope%18%04%20%01%28%0c%12%29%0a%05token%18%82%01%20%01%28%0b2%19.kindred.session.v1.Token%12%10%0a%07listing%18%83%01%20%01%28%0c%22%22%0a%07Receipt%12%17%0a%0epolicy_version%18%ac%02%20%01%28%04%22U%0a%13CancelTicketRequest%12.%0a%05proof%18%01%20%01%28%0b2%1f.kindred.session.v1.DeviceProof%12%0e%0a%06ticket%18%02%20%01%28%0c%22%ae%01%0a%11CancelTicketReply%122%0a%09cancelled%18%01%20%01%28%0b2%1d.kindred.pairing.v1.CancelledH%00%12%2c%0a%06linked%18%02%20%01%28%0b2%1a.kindred.pairing.v1.LinkedH%00%12%2c%0a%07refused%18%03%20%01%28%0b2%19.kindred.error.v1.RefusalH%00B%09%0a%07outcome%22%0b%0a%09Cancelled%2a2%0a%06Method%12%16%0a%12METHOD_UNSPECIFIED%10%00%12%06%0a%02QR%10%01%12%08%0a%04CODE%10%022%a2%02%0a%07Pairing%12X%0a%0aOpenTicket%12%25.kindred.pairing.v1.OpenTicketRequest%1a%23.kindred.pairing.v1.OpenTicketReply%12%5d%0a%0bWatchTicket%12%26.kindred.pairing.v1.WatchTicketRequest%1a%24.kindred.pairing.v1.WatchTicketReply0%01%12%5e%0a%0cCancelTicket%12%27.kindred.pairing.v1.CancelTicketRequest%1a%25.kindred.pairing.v1.CancelTicketReplyb%06proto3"), [file_kindred_error_v1_error, file_kindred_session_v1_model]);
 
 /**
  * @generated from message kindred.pairing.v1.Requester
@@ -25,11 +25,6 @@ export type Requester = Message<"kindred.pairing.v1.Requester"> & {
    * @generated from field: kindred.session.v1.Device device = 1;
    */
   device?: Device | undefined;
-
-  /**
-   * @generated from field: string location = 2;
-   */
-  location: string;
 };
 
 /**
@@ -86,16 +81,6 @@ export type OpenTicketReply = Message<"kindred.pairing.v1.OpenTicketReply"> & {
   ticket: Uint8Array;
 
   /**
-   * @generated from field: bytes watch_secret = 2;
-   */
-  watchSecret: Uint8Array;
-
-  /**
-   * @generated from field: bytes reference = 3;
-   */
-  reference: Uint8Array;
-
-  /**
    * @generated from field: string qr_payload = 4;
    */
   qrPayload: string;
@@ -141,12 +126,6 @@ export type WatchTicketRequest = Message<"kindred.pairing.v1.WatchTicketRequest"
    * @generated from oneof kindred.pairing.v1.WatchTicketRequest.access
    */
   access: {
-    /**
-     * @generated from field: bytes watch_secret = 2;
-     */
-    value: Uint8Array;
-    case: "watchSecret";
-  } | {
     /**
      * @generated from field: kindred.session.v1.DeviceProof proof = 3;
      */
@@ -229,11 +208,6 @@ export const WatchTicketReplySchema: GenMessage<WatchTicketReply> = /*@__PURE__*
  * @generated from message kindred.pairing.v1.Offered
  */
 export type Offered = Message<"kindred.pairing.v1.Offered"> & {
-  /**
-   * @generated from field: bytes reference = 1;
-   */
-  reference: Uint8Array;
-
   /**
    * @generated from field: string qr_payload = 2;
    */
@@ -346,46 +320,6 @@ export const LinkedSchema: GenMessage<Linked> = /*@__PURE__*/
  * @generated from message kindred.pairing.v1.Receipt
  */
 export type Receipt = Message<"kindred.pairing.v1.Receipt"> & {
-  /**
-   * @generated from field: bytes session = 1;
-   */
-  session: Uint8Array;
-
-  /**
-   * @generated from field: uint64 seq = 2;
-   */
-  seq: bigint;
-
-  /**
-   * @generated from field: uint64 version_before = 3;
-   */
-  versionBefore: bigint;
-
-  /**
-   * @generated from field: uint64 version_after = 4;
-   */
-  versionAfter: bigint;
-
-  /**
-   * @generated from field: bytes digest_after = 5;
-   */
-  digestAfter: Uint8Array;
-
-  /**
-   * @generated from field: repeated bytes sessions_before = 6;
-   */
-  sessionsBefore: Uint8Array[];
-
-  /**
-   * @generated from field: repeated bytes sessions_after = 7;
-   */
-  sessionsAfter: Uint8Array[];
-
-  /**
-   * @generated from field: uint64 log_index = 8;
-   */
-  logIndex: bigint;
-
   /**
    * @generated from field: uint64 policy_version = 300;
    */

@@ -11,7 +11,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file kindred/session/v1/model.proto.
  */
 export const file_kindred_session_v1_model: GenFile = /*@__PURE__*/
-  fileDesc(toBase64("%0a%1ekindred/session/v1/model.proto%12%12kindred.session.v1%22E%0a%06Device%12%10%0a%08platform%18%01%20%01%28%09%12%13%0a%0bapp_version%18%02%20%01%28%09%12%14%0a%0cdisplay_name%18%03%20%01%28%0c%22F%0a%05Token%12%0b%0a%03jwt%18%01%20%01%28%09%12%16%0a%0erenew_after_ms%18%02%20%01%28%04%12%18%0a%10expires_after_ms%18%03%20%01%28%04%22%8d%01%0a%0bDeviceProof%12%0f%0a%07account%18%01%20%01%28%0c%12%0f%0a%07session%18%02%20%01%28%0c%12%12%0a%0arequest_id%18%03%20%01%28%0c%12%12%0a%0aauth_epoch%18%04%20%01%28%04%12%0d%0a%05nonce%18%05%20%01%28%0c%12%11%0a%09signature%18%06%20%01%28%0c%12%12%0a%0adevice_key%18%07%20%01%28%0cb%06proto3"));
+  fileDesc(toBase64("%0a%1ekindred/session/v1/model.proto%12%12kindred.session.v1%22E%0a%06Device%12%10%0a%08platform%18%01%20%01%28%09%12%13%0a%0bapp_version%18%02%20%01%28%09%12%14%0a%0cdisplay_name%18%03%20%01%28%0c%22%2c%0a%05Token%12%0b%0a%03jwt%18%01%20%01%28%09%12%16%0a%0erenew_after_ms%18%02%20%01%28%04%22%8d%01%0a%0bDeviceProof%12%0f%0a%07account%18%01%20%01%28%0c%12%0f%0a%07session%18%02%20%01%28%0c%12%12%0a%0arequest_id%18%03%20%01%28%0c%12%12%0a%0aauth_epoch%18%04%20%01%28%04%12%0d%0a%05nonce%18%05%20%01%28%0c%12%11%0a%09signature%18%06%20%01%28%0c%12%12%0a%0adevice_key%18%07%20%01%28%0cb%06proto3"));
 
 /**
  * @generated from message kindred.session.v1.Device
@@ -53,11 +53,6 @@ export type Token = Message<"kindred.session.v1.Token"> & {
    * @generated from field: uint64 renew_after_ms = 2;
    */
   renewAfterMs: bigint;
-
-  /**
-   * @generated from field: uint64 expires_after_ms = 3;
-   */
-  expiresAfterMs: bigint;
 };
 
 /**

@@ -11,7 +11,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file kindred/session/v1/nonces.proto.
  */
 export const file_kindred_session_v1_nonces: GenFile = /*@__PURE__*/
-  fileDesc(toBase64("%0a%1fkindred/session/v1/nonces.proto%12%12kindred.session.v1%22l%0a%0fGetNonceRequest%12%14%0a%0adevice_key%18%01%20%01%28%0cH%00%12%10%0a%06ticket%18%02%20%01%28%0cH%00%12%11%0a%07account%18%03%20%01%28%0cH%00%12%13%0a%0bhome_region%18%04%20%01%28%09B%09%0a%07subject%22W%0a%0dGetNonceReply%12%0d%0a%05nonce%18%01%20%01%28%0c%12%12%0a%0afirst_slot%18%02%20%01%28%0d%12%12%0a%0aslot_count%18%03%20%01%28%0d%12%0f%0a%07cluster%18%04%20%01%28%0c2%5c%0a%06Nonces%12R%0a%08GetNonce%12%23.kindred.session.v1.GetNonceRequest%1a%21.kindred.session.v1.GetNonceReplyb%06proto3"));
+  fileDesc(toBase64("%0a%1fkindred/session/v1/nonces.proto%12%12kindred.session.v1%22l%0a%0fGetNonceRequest%12%14%0a%0adevice_key%18%01%20%01%28%0cH%00%12%10%0a%06ticket%18%02%20%01%28%0cH%00%12%11%0a%07account%18%03%20%01%28%0cH%00%12%13%0a%0bhome_region%18%04%20%01%28%09B%09%0a%07subject%22/%0a%0dGetNonceReply%12%0d%0a%05nonce%18%01%20%01%28%0c%12%0f%0a%07cluster%18%04%20%01%28%0c2%5c%0a%06Nonces%12R%0a%08GetNonce%12%23.kindred.session.v1.GetNonceRequest%1a%21.kindred.session.v1.GetNonceReplyb%06proto3"));
 
 /**
  * @generated from message kindred.session.v1.GetNonceRequest
@@ -61,16 +61,6 @@ export type GetNonceReply = Message<"kindred.session.v1.GetNonceReply"> & {
    * @generated from field: bytes nonce = 1;
    */
   nonce: Uint8Array;
-
-  /**
-   * @generated from field: uint32 first_slot = 2;
-   */
-  firstSlot: number;
-
-  /**
-   * @generated from field: uint32 slot_count = 3;
-   */
-  slotCount: number;
 
   /**
    * @generated from field: bytes cluster = 4;

@@ -11,7 +11,7 @@ import type { Message, UnknownEnum } from "@bufbuild/protobuf";
  * Describes the file kindred/status/v1/status.proto.
  */
 export const file_kindred_status_v1_status: GenFile = /*@__PURE__*/
-  fileDesc(toBase64("%0a%1ekindred/status/v1/status.proto%12%11kindred.status.v1%22%3d%0a%0eIncidentNotice%12%0a%0a%02id%18%01%20%01%28%04%12%0e%0a%06region%18%02%20%01%28%09%12%0f%0a%07message%18%03%20%01%28%09%22%13%0a%11GetSummaryRequest%22%b5%01%0a%0fGetSummaryReply%12/%0a%09condition%18%01%20%01%28%0e2%1c.kindred.status.v1.Condition%12%0f%0a%07message%18%02%20%01%28%09%124%0a%09incidents%18%03%20%03%28%0b2%21.kindred.status.v1.IncidentNotice%12%12%0a%0ais_partial%18%04%20%01%28%08%12%16%0a%0eserver_time_ms%18%05%20%01%28%04%22%bf%02%0a%0fDiagnoseRequest%12%27%0a%05stage%18%01%20%01%28%0e2%18.kindred.status.v1.Stage%12%0d%0a%05error%18%02%20%01%28%09%12%0e%0a%06region%18%03%20%01%28%09%12%10%0a%08platform%18%04%20%01%28%09%12%13%0a%0bapp_version%18%05%20%01%28%09%12%1c%0a%0fclock_offset_ms%18%06%20%01%28%12H%00%88%01%01%12%1b%0a%0epolicy_version%18%07%20%01%28%04H%01%88%01%01%12%0d%0a%05scope%18%08%20%01%28%09%12%13%0a%0bhome_region%18%09%20%01%28%09%12%19%0a%11approver_platform%18%0a%20%01%28%09%12%1c%0a%14approver_app_version%18%0b%20%01%28%09B%12%0a%10_clock_offset_msB%11%0a%0f_policy_version%22%8e%02%0a%0dDiagnoseReply%12%27%0a%05cause%18%01%20%01%28%0e2%18.kindred.status.v1.Cause%12%0f%0a%07subject%18%02%20%01%28%09%12%29%0a%06advice%18%03%20%03%28%0e2%19.kindred.status.v1.Advice%12%0f%0a%07message%18%04%20%01%28%09%12%2d%0a%08evidence%18%05%20%03%28%0b2%1b.kindred.status.v1.Evidence%124%0a%09incidents%18%06%20%03%28%0b2%21.kindred.status.v1.IncidentNotice%12%12%0a%0ais_partial%18%07%20%01%28%08%12%0e%0a%06device%18%08%20%01%28%09%22%8f%01%0a%08Evidence%12%11%0a%09dimension%18%01%20%01%28%09%12%0d%0a%05value%18%02%20%01%28%09%12%10%0a%08attempts%18%03%20%01%28%04%12%10%0a%08failures%18%04%20%01%28%04%12%16%0a%0eother_attempts%18%05%20%01%28%04%12%16%0a%0eother_failures%18%06%20%01%28%04%12%0d%0a%05score%18%07%20%01%28%01%2a%87%01%0a%05Stage%12%15%0a%11STAGE_UNSPECIFIED%10%00%12%0e%0a%0aSTAGE_OPEN%10%01%12%0e%0a%0aSTAGE_SCAN%10%02%12%11%0a%0dSTAGE_APPROVE%10%03%12%0e%0a%0aSTAGE_LINK%10%04%12%11%0a%0dSTAGE_HISTORY%10%05%12%11%0a%0dSTAGE_SESSION%10%06%2ao%0a%09Condition%12%19%0a%15CONDITION_UNSPECIFIED%10%00%12%19%0a%15CONDITION_OPERATIONAL%10%01%12%16%0a%12CONDITION_DEGRADED%10%02%12%14%0a%10CONDITION_OUTAGE%10%03%2a%ed%01%0a%05Cause%12%15%0a%11CAUSE_UNSPECIFIED%10%00%12%15%0a%11CAUSE_LOCAL_CLOCK%10%01%12%17%0a%13CAUSE_LOCAL_NETWORK%10%02%12%15%0a%11CAUSE_LOCAL_STATE%10%03%12%15%0a%11CAUSE_APP_VERSION%10%04%12%12%0a%0eCAUSE_PLATFORM%10%05%12%10%0a%0cCAUSE_REGION%10%06%12%11%0a%0dCAUSE_ROLLOUT%10%07%12%11%0a%0dCAUSE_ACCOUNT%10%08%12%10%0a%0cCAUSE_SERVER%10%09%12%11%0a%0dCAUSE_UNKNOWN%10%0a%2a%9d%01%0a%06Advice%12%16%0a%12ADVICE_UNSPECIFIED%10%00%12%17%0a%13ADVICE_KEEP_SESSION%10%01%12%10%0a%0cADVICE_RENEW%10%02%12%11%0a%0dADVICE_UPDATE%10%03%12%0f%0a%0bADVICE_WAIT%10%04%12%19%0a%15ADVICE_SWITCH_NETWORK%10%05%12%11%0a%0dADVICE_RELINK%10%062%b2%01%0a%06Status%12V%0a%0aGetSummary%12%24.kindred.status.v1.GetSummaryRequest%1a%22.kindred.status.v1.GetSummaryReply%12P%0a%08Diagnose%12%22.kindred.status.v1.DiagnoseRequest%1a%20.kindred.status.v1.DiagnoseReplyb%06proto3"));
+  fileDesc(toBase64("%0a%1ekindred/status/v1/status.proto%12%11kindred.status.v1%22%3d%0a%0eIncidentNotice%12%0a%0a%02id%18%01%20%01%28%04%12%0e%0a%06region%18%02%20%01%28%09%12%0f%0a%07message%18%03%20%01%28%09%22D%0a%0eIncidentUpdate%12%10%0a%08incident%18%01%20%01%28%04%12%0f%0a%07wall_ms%18%02%20%01%28%04%12%0f%0a%07message%18%03%20%01%28%09%22%13%0a%11GetSummaryRequest%22%80%03%0a%0fGetSummaryReply%12/%0a%09condition%18%01%20%01%28%0e2%1c.kindred.status.v1.Condition%12%0f%0a%07message%18%02%20%01%28%09%124%0a%09incidents%18%03%20%03%28%0b2%21.kindred.status.v1.IncidentNotice%12%12%0a%0ais_partial%18%04%20%01%28%08%12%16%0a%0eserver_time_ms%18%05%20%01%28%04%12%2d%0a%07linking%18%06%20%01%28%0e2%1c.kindred.status.v1.Condition%12%2d%0a%07history%18%07%20%01%28%0e2%1c.kindred.status.v1.Condition%12.%0a%08sessions%18%08%20%01%28%0e2%1c.kindred.status.v1.Condition%12%3b%0a%10incident_updates%18%09%20%03%28%0b2%21.kindred.status.v1.IncidentUpdate%22%bf%02%0a%0fDiagnoseRequest%12%27%0a%05stage%18%01%20%01%28%0e2%18.kindred.status.v1.Stage%12%0d%0a%05error%18%02%20%01%28%09%12%0e%0a%06region%18%03%20%01%28%09%12%10%0a%08platform%18%04%20%01%28%09%12%13%0a%0bapp_version%18%05%20%01%28%09%12%1c%0a%0fclock_offset_ms%18%06%20%01%28%12H%00%88%01%01%12%1b%0a%0epolicy_version%18%07%20%01%28%04H%01%88%01%01%12%0d%0a%05scope%18%08%20%01%28%09%12%13%0a%0bhome_region%18%09%20%01%28%09%12%19%0a%11approver_platform%18%0a%20%01%28%09%12%1c%0a%14approver_app_version%18%0b%20%01%28%09B%12%0a%10_clock_offset_msB%11%0a%0f_policy_version%22%ba%02%0a%0dDiagnoseReply%12%27%0a%05cause%18%01%20%01%28%0e2%18.kindred.status.v1.Cause%12%0f%0a%07subject%18%02%20%01%28%09%12%29%0a%06advice%18%03%20%03%28%0e2%19.kindred.status.v1.Advice%12%0f%0a%07message%18%04%20%01%28%09%12%2d%0a%08evidence%18%05%20%03%28%0b2%1b.kindred.status.v1.Evidence%124%0a%09incidents%18%06%20%03%28%0b2%21.kindred.status.v1.IncidentNotice%12%12%0a%0ais_partial%18%07%20%01%28%08%12%0e%0a%06device%18%08%20%01%28%09%12%2a%0a%05steps%18%09%20%03%28%0e2%1b.kindred.status.v1.SafeStep%22%8f%01%0a%08Evidence%12%11%0a%09dimension%18%01%20%01%28%09%12%0d%0a%05value%18%02%20%01%28%09%12%10%0a%08attempts%18%03%20%01%28%04%12%10%0a%08failures%18%04%20%01%28%04%12%16%0a%0eother_attempts%18%05%20%01%28%04%12%16%0a%0eother_failures%18%06%20%01%28%04%12%0d%0a%05score%18%07%20%01%28%01%2a%87%01%0a%05Stage%12%15%0a%11STAGE_UNSPECIFIED%10%00%12%0e%0a%0aSTAGE_OPEN%10%01%12%0e%0a%0aSTAGE_SCAN%10%02%12%11%0a%0dSTAGE_APPROVE%10%03%12%0e%0a%0aSTAGE_LINK%10%04%12%11%0a%0dSTAGE_HISTORY%10%05%12%11%0a%0dSTAGE_SESSION%10%06%2ao%0a%09Condition%12%19%0a%15CONDITION_UNSPECIFIED%10%00%12%19%0a%15CONDITION_OPERATIONAL%10%01%12%16%0a%12CONDITION_DEGRADED%10%02%12%14%0a%10CONDITION_OUTAGE%10%03%2a%ed%01%0a%05Cause%12%15%0a%11CAUSE_UNSPECIFIED%10%00%12%15%0a%11CAUSE_LOCAL_CLOCK%10%01%12%17%0a%13CAUSE_LOCAL_NETWORK%10%02%12%15%0a%11CAUSE_LOCAL_STATE%10%03%12%15%0a%11CAUSE_APP_VERSION%10%04%12%12%0a%0eCAUSE_PLATFORM%10%05%12%10%0a%0cCAUSE_REGION%10%06%12%11%0a%0dCAUSE_ROLLOUT%10%07%12%11%0a%0dCAUSE_ACCOUNT%10%08%12%10%0a%0cCAUSE_SERVER%10%09%12%11%0a%0dCAUSE_UNKNOWN%10%0a%2a%9d%01%0a%06Advice%12%16%0a%12ADVICE_UNSPECIFIED%10%00%12%17%0a%13ADVICE_KEEP_SESSION%10%01%12%10%0a%0cADVICE_RENEW%10%02%12%11%0a%0dADVICE_UPDATE%10%03%12%0f%0a%0bADVICE_WAIT%10%04%12%19%0a%15ADVICE_SWITCH_NETWORK%10%05%12%11%0a%0dADVICE_RELINK%10%06%2a%af%01%0a%08SafeStep%12%19%0a%15SAFE_STEP_UNSPECIFIED%10%00%12%15%0a%11SAFE_STEP_REFRESH%10%01%12%1b%0a%17SAFE_STEP_OTHER_BROWSER%10%02%12%1c%0a%18SAFE_STEP_PRIVATE_WINDOW%10%03%12%19%0a%15SAFE_STEP_CHECK_CLOCK%10%04%12%1b%0a%17SAFE_STEP_OTHER_NETWORK%10%052%b2%01%0a%06Status%12V%0a%0aGetSummary%12%24.kindred.status.v1.GetSummaryRequest%1a%22.kindred.status.v1.GetSummaryReply%12P%0a%08Diagnose%12%22.kindred.status.v1.DiagnoseRequest%1a%20.kindred.status.v1.DiagnoseReplyb%06proto3"));
 
 /**
  * @generated from message kindred.status.v1.IncidentNotice
@@ -41,6 +41,33 @@ export const IncidentNoticeSchema: GenMessage<IncidentNotice> = /*@__PURE__*/
   messageDesc(file_kindred_status_v1_status, 0);
 
 /**
+ * @generated from message kindred.status.v1.IncidentUpdate
+ */
+export type IncidentUpdate = Message<"kindred.status.v1.IncidentUpdate"> & {
+  /**
+   * @generated from field: uint64 incident = 1;
+   */
+  incident: bigint;
+
+  /**
+   * @generated from field: uint64 wall_ms = 2;
+   */
+  wallMs: bigint;
+
+  /**
+   * @generated from field: string message = 3;
+   */
+  message: string;
+};
+
+/**
+ * Describes the message kindred.status.v1.IncidentUpdate.
+ * Use `create(IncidentUpdateSchema)` to create a new message.
+ */
+export const IncidentUpdateSchema: GenMessage<IncidentUpdate> = /*@__PURE__*/
+  messageDesc(file_kindred_status_v1_status, 1);
+
+/**
  * @generated from message kindred.status.v1.GetSummaryRequest
  */
 export type GetSummaryRequest = Message<"kindred.status.v1.GetSummaryRequest"> & {
@@ -51,7 +78,7 @@ export type GetSummaryRequest = Message<"kindred.status.v1.GetSummaryRequest"> &
  * Use `create(GetSummaryRequestSchema)` to create a new message.
  */
 export const GetSummaryRequestSchema: GenMessage<GetSummaryRequest> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 1);
+  messageDesc(file_kindred_status_v1_status, 2);
 
 /**
  * @generated from message kindred.status.v1.GetSummaryReply
@@ -81,6 +108,26 @@ export type GetSummaryReply = Message<"kindred.status.v1.GetSummaryReply"> & {
    * @generated from field: uint64 server_time_ms = 5;
    */
   serverTimeMs: bigint;
+
+  /**
+   * @generated from field: kindred.status.v1.Condition linking = 6;
+   */
+  linking: Condition;
+
+  /**
+   * @generated from field: kindred.status.v1.Condition history = 7;
+   */
+  history: Condition;
+
+  /**
+   * @generated from field: kindred.status.v1.Condition sessions = 8;
+   */
+  sessions: Condition;
+
+  /**
+   * @generated from field: repeated kindred.status.v1.IncidentUpdate incident_updates = 9;
+   */
+  incidentUpdates: IncidentUpdate[];
 };
 
 /**
@@ -88,7 +135,7 @@ export type GetSummaryReply = Message<"kindred.status.v1.GetSummaryReply"> & {
  * Use `create(GetSummaryReplySchema)` to create a new message.
  */
 export const GetSummaryReplySchema: GenMessage<GetSummaryReply> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 2);
+  messageDesc(file_kindred_status_v1_status, 3);
 
 /**
  * @generated from message kindred.status.v1.DiagnoseRequest
@@ -155,7 +202,7 @@ export type DiagnoseRequest = Message<"kindred.status.v1.DiagnoseRequest"> & {
  * Use `create(DiagnoseRequestSchema)` to create a new message.
  */
 export const DiagnoseRequestSchema: GenMessage<DiagnoseRequest> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 3);
+  messageDesc(file_kindred_status_v1_status, 4);
 
 /**
  * @generated from message kindred.status.v1.DiagnoseReply
@@ -200,6 +247,11 @@ export type DiagnoseReply = Message<"kindred.status.v1.DiagnoseReply"> & {
    * @generated from field: string device = 8;
    */
   device: string;
+
+  /**
+   * @generated from field: repeated kindred.status.v1.SafeStep steps = 9;
+   */
+  steps: SafeStep[];
 };
 
 /**
@@ -207,7 +259,7 @@ export type DiagnoseReply = Message<"kindred.status.v1.DiagnoseReply"> & {
  * Use `create(DiagnoseReplySchema)` to create a new message.
  */
 export const DiagnoseReplySchema: GenMessage<DiagnoseReply> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 4);
+  messageDesc(file_kindred_status_v1_status, 5);
 
 /**
  * @generated from message kindred.status.v1.Evidence
@@ -254,7 +306,7 @@ export type Evidence = Message<"kindred.status.v1.Evidence"> & {
  * Use `create(EvidenceSchema)` to create a new message.
  */
 export const EvidenceSchema: GenMessage<Evidence> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 5);
+  messageDesc(file_kindred_status_v1_status, 6);
 
 /**
  * @generated from enum kindred.status.v1.Stage
@@ -464,6 +516,52 @@ export type Advice = (typeof Advice)[keyof typeof Advice] | UnknownEnum;
  */
 export const AdviceSchema: GenEnum<Advice> = /*@__PURE__*/
   enumDesc(file_kindred_status_v1_status, 3);
+
+/**
+ * @generated from enum kindred.status.v1.SafeStep
+ */
+export const SafeStep = {
+  /**
+   * @generated from enum value: SAFE_STEP_UNSPECIFIED = 0;
+   */
+  UNSPECIFIED: 0,
+
+  /**
+   * @generated from enum value: SAFE_STEP_REFRESH = 1;
+   */
+  REFRESH: 1,
+
+  /**
+   * @generated from enum value: SAFE_STEP_OTHER_BROWSER = 2;
+   */
+  OTHER_BROWSER: 2,
+
+  /**
+   * @generated from enum value: SAFE_STEP_PRIVATE_WINDOW = 3;
+   */
+  PRIVATE_WINDOW: 3,
+
+  /**
+   * @generated from enum value: SAFE_STEP_CHECK_CLOCK = 4;
+   */
+  CHECK_CLOCK: 4,
+
+  /**
+   * @generated from enum value: SAFE_STEP_OTHER_NETWORK = 5;
+   */
+  OTHER_NETWORK: 5,
+} as const;
+
+/**
+ * @generated from enum kindred.status.v1.SafeStep
+ */
+export type SafeStep = (typeof SafeStep)[keyof typeof SafeStep] | UnknownEnum;
+
+/**
+ * Describes the enum kindred.status.v1.SafeStep.
+ */
+export const SafeStepSchema: GenEnum<SafeStep> = /*@__PURE__*/
+  enumDesc(file_kindred_status_v1_status, 4);
 
 /**
  * @generated from service kindred.status.v1.Status

@@ -33,6 +33,13 @@ internal class Client(
 
     /** Held during the renewal of a token. */
     val renewal = Mutex()
+    private var renewalLimits = RenewalLimits(ByteString.EMPTY)
+
+    /** The caller holds [renewal]. */
+    fun renewalLimits(session: ByteString): RenewalLimits {
+        if (renewalLimits.session != session) renewalLimits = RenewalLimits(session)
+        return renewalLimits
+    }
 
     fun operation(purpose: Purpose) = Operation(purpose, timeout())
 

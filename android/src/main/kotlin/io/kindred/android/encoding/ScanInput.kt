@@ -10,6 +10,9 @@ internal sealed interface ScanInput {
     /** [nonce] is for the proof of the scan. It is null if the payload has none, or a damaged one. */
     data class Qr(val reference: ByteString, val deviceKey: ByteString, val nonce: ByteString?) : ScanInput {
         val ticket: ByteString get() = reference.substring(0, Limits.ID_BYTES)
+
+        /** A hint for Diagnose. It is no part of the code's identity, because pasted text may run into it. */
+        var region = ""
     }
 
     data class Code(val letters: String) : ScanInput
@@ -21,6 +24,7 @@ private const val CODE_ALPHABET = "BCDFGHJKLMNPQRSTVWXZ"
 private const val QR_PREFIX = "kindred://link/1?"
 private val CODE = Regex("[$CODE_ALPHABET${CODE_ALPHABET.lowercase()}]{8}")
 private val CHECK_CODE = Regex("[0-9]{6}")
+private val REGION = Regex("(?:^|&)g=([A-Za-z0-9_.-]{1,${Limits.LABEL_BYTES}})")
 private val ELLIPSIS = listOf("…", "...")
 
 internal fun parseScanInput(text: String): ScanInput {
@@ -70,7 +74,7 @@ private fun parseQuery(query: String): ScanInput.Qr {
         reference = values("r").singleOrNull { it.size() == REFERENCE_BYTES } ?: throw damaged("reference (r)"),
         deviceKey = values("k").singleOrNull(::isDeviceKey) ?: throw damaged("device key (k)"),
         nonce = values("n").firstOrNull { it.size() == NONCE_BYTES },
-    )
+    ).apply { region = REGION.find(query)?.groupValues?.get(1).orEmpty() }
 }
 
 /** Whether the bytes have the form of an Ed25519 key or a compressed P-256 point. */

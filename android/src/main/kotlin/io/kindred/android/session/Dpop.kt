@@ -4,6 +4,7 @@ package io.kindred.android.session
 import com.google.protobuf.MessageLite
 import io.kindred.android.KindredException
 import io.kindred.android.Reason
+import io.kindred.android.device.Verifier
 import io.kindred.android.encoding.P256
 import io.kindred.android.encoding.base64Url
 import io.kindred.android.encoding.randomId
@@ -71,7 +72,6 @@ internal class ReadCall<Reply : Any>(
         // A new token cannot cure a refused proof. One new proof can, if a proxy has sent the first twice.
         if (error.metadata["credential"] == "dpop") return ++refusedProofs == 1
         // A renewal also corrects the clock.
-        me.tokens.renew(sent ?: return false, operation)
-        return true
+        return me.tokens.replace(sent ?: return false, Verifier.GATEWAY, operation) != null
     }
 }

@@ -3,6 +3,7 @@ package io.kindred.android.session
 import io.kindred.android.KindredException
 import io.kindred.android.Purpose
 import io.kindred.android.device.Client
+import io.kindred.android.device.Verifier
 import io.kindred.android.transport.origin
 import kotlinx.coroutines.delay
 import kotlinx.coroutines.launch
@@ -50,9 +51,9 @@ internal class DpopInterceptor(private val client: Client, private val origin: S
         return builder.build()
     }
 
-    /** Returns null if Kindred cannot answer, so that the app gets the API's own refusal. */
+    /** Returns null if Kindred cannot answer or renewals back off, so that the app gets the API's own refusal. */
     private fun renew(chain: Interceptor.Chain, me: Identity, outdated: String, refusal: Response): String? = try {
-        await(chain) { me.tokens.renew(outdated, operation()) }
+        await(chain) { me.tokens.replace(outdated, Verifier.API, operation()) }
     } catch (_: KindredException.Unavailable) {
         null
     } catch (error: IOException) {

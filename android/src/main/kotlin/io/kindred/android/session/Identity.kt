@@ -19,7 +19,6 @@ import io.kindred.android.transport.Operation
 import io.kindred.session.v1.DeviceProof
 import io.kindred.session.v1.EndReason
 import io.kindred.session.v1.Tombstone
-import java.net.URLEncoder
 
 /** Throws NOT_LINKED or SIGNED_OUT if the device has no session. */
 internal suspend fun Client.identity() = Identity(this, store.read())
@@ -103,13 +102,7 @@ internal class Identity(val client: Client, record: DeviceRecord) {
         private val signed: SignedCall<Reply>,
         private val followsEpoch: Boolean,
     ) : Call<Reply> by signed {
-        override suspend fun prepare(operation: Operation): Attempt {
-            val attempt = signing { signed.prepare(operation) }
-            if (client.device.appVersion.isEmpty()) return attempt
-            // Pairing health learns the current version of the app from this header.
-            val app = with(client.device) { "${percentEncode(platform)}/${percentEncode(appVersion)}" }
-            return Attempt(attempt.message, attempt.headers + ("kindred-app" to app))
-        }
+        override suspend fun prepare(operation: Operation): Attempt = signing { signed.prepare(operation) }
 
         override suspend fun repair(error: KindredException, operation: Operation): Boolean {
             checkTombstone(error)
@@ -121,8 +114,6 @@ internal class Identity(val client: Client, record: DeviceRecord) {
         }
     }
 }
-
-private fun percentEncode(text: String) = URLEncoder.encode(text, "UTF-8").replace("+", "%20")
 
 private fun withoutSession(record: DeviceRecord): KindredException {
     if (record.hasSignedOut()) return KindredException.SignedOut(record.toSignOut())

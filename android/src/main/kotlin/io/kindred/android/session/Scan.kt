@@ -2,6 +2,7 @@
 package io.kindred.android.session
 
 import com.google.protobuf.ByteString
+import io.kindred.android.Diagnosis
 import io.kindred.android.KindredException
 import io.kindred.android.Limits
 import io.kindred.android.LinkRequest
@@ -16,6 +17,7 @@ import io.kindred.android.encoding.hex
 import io.kindred.android.encoding.matchNumber
 import io.kindred.android.encoding.sha256
 import io.kindred.android.incompleteReply
+import io.kindred.android.status.LinkStep
 import io.kindred.android.transport.Call
 import io.kindred.android.transport.Methods
 import io.kindred.android.transport.Operation
@@ -51,13 +53,15 @@ internal suspend fun Identity.scan(input: ScanInput): LinkRequest {
         }
     }
     val request = SignedRequest(Methods.SCAN_TICKET, Arguments.scan(input)) { message.setProof(it) }
-    val reply = send(client.operation(Purpose.SCAN), request, topic)
+    val qr = input as? ScanInput.Qr
+    val region = qr?.region ?: homeRegion
+    val reply = LinkStep(Diagnosis.Stage.SCAN, region).attempt { send(client.operation(Purpose.SCAN), request, topic) }
     if (reply.ticket.size() != Limits.ID_BYTES) throw incompleteReply("ticket")
     // The QR code's key did not pass through the cluster, so approving it binds the link to the device in view.
-    val qr = input as? ScanInput.Qr
     val decision = Decision(this, reply, qr?.ticket ?: reply.ticket, qr?.deviceKey ?: reply.deviceKey)
     val record = record()
-    return LinkRequest(decision, reply, record.signedIn.devicesList.map { it.toDevice(session, record.clockAheadMs) })
+    val devices = record.signedIn.devicesList.map { it.toDevice(session, record.clockAheadMs) }
+    return LinkRequest(decision, reply, devices, region)
 }
 
 /**

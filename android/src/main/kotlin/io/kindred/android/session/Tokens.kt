@@ -3,6 +3,7 @@ package io.kindred.android.session
 import io.kindred.android.KindredException
 import io.kindred.android.Reason
 import io.kindred.android.device.SignedRequest
+import io.kindred.android.device.Verifier
 import io.kindred.android.encoding.Arguments
 import io.kindred.android.encoding.isHeaderWord
 import io.kindred.android.incompleteReply
@@ -17,6 +18,7 @@ import kotlin.math.abs
 /** Renews the session's token when it is needed, one renewal at a time. */
 internal class Tokens(private val me: Identity) {
     private val client = me.client
+    private val limits get() = client.renewalLimits(me.session)
 
     /** While Kindred is unreachable, returns the last token whatever its age, because gateways keep accepting it. */
     suspend fun get(operation: Operation): String {
@@ -37,14 +39,26 @@ internal class Tokens(private val me: Identity) {
 
     /** Renews the token even if it is not due, to learn whether the session has ended. */
     suspend fun renewNow(operation: Operation) {
-        renew(me.record().signedIn.token.jwt, operation)
+        client.renewal.withLock { request(me.record().signedIn.token.jwt, operation) }
     }
 
-    /** Returns a token other than [outdated]. Throws SIGNED_OUT if the session has ended. */
-    suspend fun renew(outdated: String, operation: Operation): String = client.renewal.withLock {
-        val current = me.record().signedIn.token.jwt
-        if (current != outdated && current.isNotEmpty()) current else request(outdated, operation)
+    /**
+     * Returns a token other than [rejected], or null while renewals back off because new tokens have not helped.
+     * Throws SIGNED_OUT if the session has ended.
+     */
+    suspend fun replace(rejected: String, by: Verifier, operation: Operation): String? = client.renewal.withLock {
+        newerThan(rejected)?.let { return it }
+        val throttle = limits.replacements.getValue(by)
+        if (throttle.isPaused) return null
+        limits.attempt { request(rejected, operation) }.also { throttle.record() }
     }
+
+    private suspend fun renew(outdated: String, operation: Operation): String = client.renewal.withLock {
+        newerThan(outdated) ?: limits.attempt { request(outdated, operation) }
+    }
+
+    private suspend fun newerThan(outdated: String) =
+        me.record().signedIn.token.jwt.takeIf { it != outdated && it.isNotEmpty() }
 
     /** [last] lets the cluster restore a session that a disaster recovery lost. */
     private suspend fun request(last: String, operation: Operation): String {
@@ -75,7 +89,8 @@ internal class Tokens(private val me: Identity) {
 
     private companion object {
         const val KEY_REPLACED =
-            "the cluster has another key for this session, as after a restored backup; call reset and signIn"
+            "the cluster does not accept this device's key; keep the session, " +
+                "and call reset and signIn only if the device was restored from a backup with an older key"
 
         /** How long callers get the old token without waiting, after its renewal has failed. */
         const val RENEWAL_PAUSE_MS = 20_000L

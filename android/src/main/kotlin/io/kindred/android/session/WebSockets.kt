@@ -3,6 +3,7 @@ package io.kindred.android.session
 
 import io.kindred.android.KindredException
 import io.kindred.android.Reason
+import io.kindred.android.device.Verifier
 import io.kindred.android.invalid
 import io.kindred.android.transport.Operation
 import io.kindred.android.transport.bare
@@ -45,7 +46,7 @@ internal suspend fun Identity.openWebSocket(
     } catch (refusal: KindredException.Refused) {
         // A close code proves nothing. The renewal finds a tombstone or cures the token, but cannot cure a proof.
         if (refusal.metadata["close_reason"]?.startsWith("PROOF_INVALID") != false) throw refusal
-        connect(tokens.renew(token, operation))
+        connect(tokens.replace(token, Verifier.API, operation) ?: throw refusal)
     }
 }
 

@@ -7,7 +7,9 @@ import io.kindred.android.KindredException
 /** [name] is the full gRPC name, without the leading slash. */
 internal class Method<Reply : Any>(val name: String, val parser: Parser<Reply>)
 
-internal class Attempt(val message: MessageLite, val headers: Map<String, String> = emptyMap())
+internal class Attempt(val message: MessageLite, val headers: Map<String, String> = emptyMap()) {
+    fun withHeaders(more: Map<String, String>) = Attempt(message, headers + more)
+}
 
 /** One logical RPC, which may take several attempts. */
 internal interface Call<Reply : Any> {

@@ -23,6 +23,9 @@ internal class Gateway(base: HttpUrl, http: OkHttpClient) {
     /** By origin. Every response of the gateway has one, so that no DPoP proof for it is signed twice. */
     val dpopNonces = Nonces<String, String>()
 
+    /** Sent with every call. */
+    @Volatile var headers = emptyMap<String, String>()
+
     // Tests change these two, so that they neither depend on the machine's speed nor wait long.
     @Volatile var optionalStep = Limits.OPTIONAL_STEP
 
@@ -34,7 +37,7 @@ internal class Gateway(base: HttpUrl, http: OkHttpClient) {
     suspend fun <Reply : Any> once(call: Call<Reply>, operation: Operation): Reply {
         val attempt = call.prepare(operation)
         return withTimeoutOrNull(operation.remaining) {
-            val items = grpc.exchange(call, attempt, Limits.ATTEMPT_IDLE)
+            val items = grpc.exchange(call, attempt.withHeaders(headers), Limits.ATTEMPT_IDLE)
             val message = items.filterIsInstance<StreamItem.Message<Reply>>().singleOrNull()
             message?.reply ?: throw unreachable(url, "the reply does not have exactly one message")
         } ?: throw unreachable(url, "timed out")
@@ -87,7 +90,7 @@ internal class Gateway(base: HttpUrl, http: OkHttpClient) {
     private fun <Reply : Any> open(call: Call<Reply>, operation: Operation, isPolling: Boolean) = flow {
         val attempt = call.prepare(operation)
         val length = if (isPolling) mapOf("kindred-stream-ms" to "${POLLED_STREAM.inWholeMilliseconds}") else emptyMap()
-        val request = Attempt(attempt.message, attempt.headers + length)
+        val request = attempt.withHeaders(headers + length)
         emitAll(grpc.exchange(call, request, idle = streamIdle, responseTimeout = streamIdle))
     }
 

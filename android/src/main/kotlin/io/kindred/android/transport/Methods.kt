@@ -22,6 +22,7 @@ import io.kindred.session.v1.RenewTokenReply
 import io.kindred.session.v1.UnlinkOthersReply
 import io.kindred.session.v1.UnlinkReply
 import io.kindred.session.v1.WatchAccountReply
+import io.kindred.status.v1.DiagnoseReply
 import io.kindred.status.v1.GetSummaryReply
 
 /** The RPCs that the library calls. */
@@ -50,4 +51,5 @@ internal object Methods {
     val FAIL_HANDOFF = Method("kindred.handoff.v1.Handoff/FailHandoff", FailHandoffReply.parser())
     val WATCH_HANDOFF = Method("kindred.handoff.v1.Handoff/WatchHandoff", WatchHandoffReply.parser())
     val GET_SUMMARY = Method("kindred.status.v1.Status/GetSummary", GetSummaryReply.parser())
+    val DIAGNOSE = Method("kindred.status.v1.Status/Diagnose", DiagnoseReply.parser())
 }

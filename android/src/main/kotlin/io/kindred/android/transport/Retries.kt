@@ -8,12 +8,12 @@ import kotlin.random.Random
 import kotlin.time.Duration
 
 /** Exponential delays, with jitter so that devices that failed together do not retry together. */
-internal class Backoff {
-    private var ceiling = Limits.BACKOFF_MIN
+internal class Backoff(private val range: ClosedRange<Duration> = Limits.BACKOFF_MIN..Limits.BACKOFF_MAX) {
+    private var ceiling = range.start
 
     fun next(atLeast: Duration = Duration.ZERO): Duration {
         val shortest = maxOf(ceiling / 2, atLeast)
-        ceiling = minOf(ceiling * 2, Limits.BACKOFF_MAX)
+        ceiling = minOf(ceiling * 2, range.endInclusive)
         return shortest * (1 + Random.nextDouble())
     }
 
@@ -34,7 +34,8 @@ internal class Retries(private val call: Call<*>) {
         } catch (outage: KindredException.Unavailable) {
             return outage.takeUnless { it.isFinal } ?: throw outage
         }
-        repairs = 0
+        // Once repairs have proved futile, each delay is followed by only one.
+        repairs = if (repairs > Limits.REPAIRS) Limits.REPAIRS - 1 else 0
         return (error as? KindredException.Unavailable)?.takeUnless { it.isFinal } ?: throw error
     }
 

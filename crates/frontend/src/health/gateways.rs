@@ -1,0 +1,155 @@
+//! Receives gateways' reports, and exchanges them with the other nodes. The exchange also compares the nodes' clocks.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures::future::join_all;
+use kindred_core::env::Env;
+use kindred_health::steps::UserGroup;
+use kindred_wire::gateways::{REPORT_INTERVAL_MS, clock_offset_ms};
+use kindred_wire::pb::status::v1::{GatewayReport, GatewayState, ListGatewaysReply};
+use kindred_wire::routing::health::{GatewayNotes, HealthRequest};
+use kindred_wire::shards::Shards;
+use parking_lot::Mutex;
+
+use super::cluster::ClusterHealth;
+use super::counting::counts::Counts;
+use super::gateway_roster::{Roster, TICK_MS};
+use crate::metrics;
+
+/// The connected nodes that start exchanges and export the metrics, by the order of their names.
+const EXPORTERS: usize = 2;
+
+pub(crate) struct Gateways {
+    /// Weak, because the shards hold the monitor as their observer.
+    shards: Weak<dyn Shards>,
+    env: Env,
+    counts: Arc<Counts>,
+    roster: Mutex<Roster>,
+}
+
+impl ClusterHealth {
+    /// The names of the gateways that fell silent without a clean stop, and that no other has replaced.
+    pub(crate) async fn missing_gateways(&self) -> Vec<String> {
+        let all = self.monitor.gateways.list().await.gateways.into_iter();
+        all.filter(|it| it.state() == GatewayState::Missing).filter_map(|it| Some(it.report?.name)).collect()
+    }
+}
+
+impl Gateways {
+    pub(super) fn new(shards: &Arc<dyn Shards>, env: &Env, counts: Arc<Counts>) -> Self {
+        let roster = Mutex::new(Roster::new(env.clock.monotonic_ms()));
+        Self { shards: Arc::downgrade(shards), env: env.clone(), counts, roster }
+    }
+
+    fn with_roster<T>(&self, action: impl FnOnce(&mut Roster) -> T) -> T {
+        let mut roster = self.roster.lock();
+        roster.advance(self.env.clock.monotonic_ms());
+        action(&mut roster)
+    }
+
+    pub(crate) async fn receive(&self, report: GatewayReport, groups: Vec<UserGroup>, is_resent: bool) {
+        let Some(node) = self.shards.upgrade().map(|shards| shards.node_name()) else { return };
+        // Another node may have counted this batch, also while this one was paused, or may know the predecessor.
+        let is_uninformed = self.with_roster(|it| !it.knows(report.instance) || it.listening_ms() < REPORT_INTERVAL_MS);
+        if is_resent || is_uninformed {
+            self.list().await;
+        }
+        let is_stopping = report.stopped_ms > 0;
+        let news = self.with_roster(|roster| roster.receive(report, node));
+        news.markers.iter().for_each(|marker| self.counts.record_marker(marker));
+        if news.is_new_batch && !groups.is_empty() {
+            self.counts.record_groups(groups);
+        }
+        // This node may stop next, and the others would then miss the gateway.
+        if is_stopping {
+            self.list().await;
+        }
+    }
+
+    /// Learns what another node knows, and returns what this one knows.
+    pub(super) fn exchange(&self, theirs: GatewayNotes) -> GatewayNotes {
+        self.with_roster(|roster| {
+            roster.merge(theirs.gateways);
+            GatewayNotes::new(roster.notes(), roster.listening_ms(), self.env.clock.wall_ms())
+        })
+    }
+
+    /// Exchanges reports with every node that answers.
+    pub(crate) async fn list(&self) -> ListGatewaysReply {
+        let Some(shards) = self.shards.upgrade() else { return ListGatewaysReply::default() };
+        let own = self.exchange(GatewayNotes::default());
+        let sent_ms = own.wall_ms;
+        let mut listening_ms = BTreeMap::from([(shards.node_name(), own.listening_ms)]);
+        let mut offsets = BTreeMap::from([(shards.node_name(), 0)]);
+        let request = HealthRequest { gateways: Some(own), ..HealthRequest::default() };
+        let mut asks = Vec::new();
+        for peer in shards.health_peers().into_keys() {
+            let reply = shards.peer_health(peer.clone(), request.clone());
+            asks.push(async move { reply.await.map(|reply| (peer, reply.gateways, self.env.clock.wall_ms())) });
+        }
+        for (peer, notes, received_ms) in join_all(asks).await.into_iter().flatten() {
+            match notes {
+                Some(notes) => {
+                    offsets.insert(peer.clone(), clock_offset_ms(notes.wall_ms, sent_ms, received_ms));
+                    listening_ms.insert(peer, notes.listening_ms);
+                    self.with_roster(|roster| roster.merge(notes.gateways));
+                }
+                // A load balancer may send any gateway to this node, whose release takes no reports.
+                None => self.with_roster(Roster::excuse_silence),
+            }
+        }
+        let gateways = self.with_roster(|roster| roster.standings(&listening_ms));
+        ListGatewaysReply { gateways, node_clock_offsets_ms: from_median(offsets) }
+    }
+
+    /// Keeps the roster and the metrics current, until dropped.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let mut list = ListGatewaysReply::default();
+        loop {
+            export(&list);
+            self.with_roster(|_| ());
+            tokio::time::sleep(Duration::from_millis(TICK_MS)).await;
+            list = if self.is_exporter() { self.list().await } else { ListGatewaysReply::default() };
+        }
+    }
+
+    fn is_exporter(&self) -> bool {
+        let Some(shards) = self.shards.upgrade() else { return false };
+        let own = shards.node_name();
+        shards.health_peers().into_iter().filter(|(name, can_answer)| *can_answer && *name < own).count() < EXPORTERS
+    }
+}
+
+/// The node that measures may be the one whose clock is wrong.
+fn from_median(offsets: BTreeMap<String, i64>) -> BTreeMap<String, i64> {
+    let mut sorted: Vec<_> = offsets.values().copied().collect();
+    sorted.sort_unstable();
+    let median = sorted.get(sorted.len() / 2).copied().unwrap_or_default();
+    offsets.into_iter().map(|(node, offset)| (node, offset.saturating_sub(median))).collect()
+}
+
+fn export(list: &ListGatewaysReply) {
+    let in_state = |state: GatewayState| list.gateways.iter().filter(|it| it.state() == state).count();
+    let differing = list.gateways.iter().filter(|it| !it.differences.is_empty()).count();
+    for (state, count) in
+        [("live", in_state(GatewayState::Live)), ("missing", in_state(GatewayState::Missing)), ("differing", differing)]
+    {
+        ::metrics::gauge!(metrics::GATEWAYS, "state" => state).set(count as f64);
+    }
+    let offsets = || list.node_clock_offsets_ms.values().copied();
+    let spread_ms = offsets().max().unwrap_or_default().abs_diff(offsets().min().unwrap_or_default());
+    ::metrics::gauge!(metrics::CLOCK_SPREAD).set(metrics::seconds(spread_ms));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_with_a_wrong_clock_names_itself() {
+        let measured = [("own", 0), ("peer-1", -9_000), ("peer-2", -9_000)].map(|(node, ms)| (node.to_owned(), ms));
+        assert_eq!(Vec::from_iter(from_median(measured.into()).into_values()), [9_000, 0, 0]);
+    }
+}

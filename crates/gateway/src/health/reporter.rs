@@ -1,0 +1,162 @@
+//! Reports to the first node that takes the report: at the start, at each interval and at a clean stop.
+//!
+//! **Invariant:** a batch of counts keeps its number and its contents until a node has answered, so the nodes can
+//! recognize a repeat. Later counts wait in their bounded table.
+
+use std::time::Duration;
+
+use kindred_wire::calls::REQUEST_BYTES_MAX;
+use kindred_wire::gateways::{MISSING_AFTER_MS, REPORT_BYTES_MAX, REPORT_INTERVAL_MS, clock_offset_ms, report_text};
+use kindred_wire::pb::status::v1 as pb;
+use kindred_wire::pb::status::v1::gateways_client::GatewaysClient;
+use kindred_wire::resend::resend_if_unsent;
+use prost::Message as _;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+use super::settings;
+use crate::{ServerTls, State};
+
+/// Time for one node to answer, and the most by which the last report delays a stop.
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// A node of an earlier release counts each report as a refusal, so it is asked less often.
+const UNSUPPORTED_INTERVAL_MS: u64 = MISSING_AFTER_MS - 2 * REPORT_INTERVAL_MS;
+const BATCH_BYTES_MAX: usize = REQUEST_BYTES_MAX - 2 * REPORT_BYTES_MAX;
+
+struct Reporter<'a> {
+    state: &'a State,
+    started_ms: u64,
+    /// The fields that last from one report to the next.
+    report: pb::GatewayReport,
+    /// The current batch, and the groups that did not fit into it.
+    unsent: Vec<pb::UserGroup>,
+    is_resent: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Delivery {
+    Accepted,
+    Unsupported,
+    Unanswered,
+}
+
+pub(crate) async fn run(state: &State, stop: &CancellationToken) {
+    let mut reporter = Reporter::new(state);
+    stop.run_until_cancelled(reporter.repeat()).await;
+    reporter.report.stopped_ms = state.env.clock.wall_ms();
+    _ = timeout(TIMEOUT, reporter.flush()).await;
+}
+
+impl<'a> Reporter<'a> {
+    fn new(state: &'a State) -> Self {
+        let State { config, env, .. } = state;
+        let report = pb::GatewayReport {
+            name: config.name.as_str().to_owned(),
+            instance: u64::from_be_bytes(env.random()),
+            batch: 1,
+            release: report_text(&config.release),
+            region: report_text(&config.home_region),
+            started_ms: env.clock.wall_ms(),
+            settings: settings::shared(config),
+            ..Default::default()
+        };
+        Self { state, started_ms: env.clock.monotonic_ms(), report, unsent: Vec::new(), is_resent: false }
+    }
+
+    async fn repeat(&mut self) {
+        loop {
+            let is_unsupported = self.flush().await == Delivery::Unsupported;
+            sleep(Duration::from_millis(if is_unsupported { UNSUPPORTED_INTERVAL_MS } else { REPORT_INTERVAL_MS }))
+                .await;
+        }
+    }
+
+    /// Sends all that has been counted until now.
+    async fn flush(&mut self) -> Delivery {
+        if self.is_resent && self.send_batches().await == Delivery::Unanswered {
+            return Delivery::Unanswered;
+        }
+        self.unsent.extend(self.state.counts.take_groups().into_iter().map(pb::UserGroup::from));
+        self.send_batches().await
+    }
+
+    async fn send_batches(&mut self) -> Delivery {
+        loop {
+            let length = batch_length(&self.unsent);
+            let delivery = self.send_batch(length).await;
+            if delivery == Delivery::Unanswered {
+                return delivery;
+            }
+            // Also if it is unsupported, because old losses would look like an outage after the upgrade.
+            self.unsent.drain(..length);
+            self.report.batch += 1;
+            self.is_resent = false;
+            if self.unsent.is_empty() {
+                return delivery;
+            }
+        }
+    }
+
+    async fn send_batch(&mut self, length: usize) -> Delivery {
+        let State { cluster, env, .. } = self.state;
+        let mut delivery = Delivery::Unanswered;
+        for connection in cluster.connections() {
+            let request = pb::ReportGatewayRequest {
+                report: Some(self.next_report()),
+                groups: self.unsent[..length].to_vec(),
+                is_resent: std::mem::replace(&mut self.is_resent, true),
+            };
+            let sent_ms = env.clock.wall_ms();
+            match call(&connection, &request).await {
+                Ok(reply) => {
+                    let node_ahead_ms = clock_offset_ms(reply.wall_ms, sent_ms, env.clock.wall_ms());
+                    self.report.clock_offset_ms = node_ahead_ms.saturating_neg();
+                    return Delivery::Accepted;
+                }
+                Err(status) if matches!(status.code(), Code::Unimplemented | Code::InvalidArgument) => {
+                    tracing::debug!(error = status.message(), "a node does not take the health report");
+                    delivery = Delivery::Unsupported;
+                }
+                // The health checks log the failures of nodes.
+                Err(_) => {}
+            }
+        }
+        delivery
+    }
+
+    fn next_report(&mut self) -> pb::GatewayReport {
+        let State { cluster, counts, env, quotas, tls, .. } = self.state;
+        let expiries =
+            [("cluster", cluster.certificate_expiry()), ("public", tls.as_ref().and_then(ServerTls::expiry))];
+        let certificates = expiries.into_iter().filter_map(|(purpose, expiry)| {
+            let expires_ms = expiry?.not_after.saturating_mul(1_000);
+            Some(pb::GatewayCertificate { purpose: purpose.to_owned(), expires_ms, is_expiring: expiry?.is_due })
+        });
+        self.report.sequence += 1;
+        pb::GatewayReport {
+            uptime_ms: env.clock.monotonic_ms().saturating_sub(self.started_ms),
+            connections: quotas.connections.total() as u64,
+            refusals: counts.totals(),
+            certificates: certificates.collect(),
+            ..self.report.clone()
+        }
+    }
+}
+
+async fn call(connection: &Channel, request: &pb::ReportGatewayRequest) -> Result<pb::ReportGatewayReply, Status> {
+    let attempt = || async { GatewaysClient::new(connection.clone()).report_gateway(request.clone()).await };
+    let reply = timeout(TIMEOUT, resend_if_unsent(attempt)).await;
+    Ok(reply.map_err(|_| Status::deadline_exceeded("no reply in time"))??.into_inner())
+}
+
+/// How many of the first groups fit into a request.
+fn batch_length(groups: &[pb::UserGroup]) -> usize {
+    let mut bytes = 0;
+    let excess = groups.iter().position(|group| {
+        bytes += group.encoded_len();
+        bytes > BATCH_BYTES_MAX
+    });
+    excess.map_or(groups.len(), |length| length.max(1))
+}

@@ -1,0 +1,78 @@
+//! What a request says about its user, and about the step at which the user is.
+
+use std::net::IpAddr;
+
+use http::HeaderMap;
+use http::header::ORIGIN;
+use kindred_admission::AddressPrefix;
+use kindred_core::crypto::canonical::sha256;
+use kindred_health::sources;
+use kindred_health::steps::labels::{APP_VERSION, APPROVER_PREFIX, GATEWAY, PLATFORM};
+use kindred_health::steps::{Attempt, Labels, Step};
+use kindred_wire::app::{APP_METADATA, App};
+use kindred_wire::labels::{ClientLabels, LABELS_METADATA, PROBE_PLATFORM};
+
+use crate::rpc::methods;
+
+#[derive(Clone, Copy)]
+pub(crate) struct User<'a> {
+    pub(crate) headers: &'a HeaderMap,
+    pub(crate) address: IpAddr,
+    /// Only a verified one, because a stranger could otherwise pose as many users.
+    pub(crate) account: Option<&'a [u8]>,
+}
+
+impl User<'_> {
+    /// `None` for the probe.
+    pub(super) fn labels(&self, gateway: &str, step: Step) -> Option<Labels> {
+        let prefix = if matches!(step, Step::Scan | Step::Approve) { APPROVER_PREFIX } else { "" };
+        let mut labels = Labels::default();
+        match client_app(self.headers) {
+            Some(app) if app.platform == PROBE_PLATFORM => return None,
+            Some(app) => {
+                labels.push_as(prefix, PLATFORM, &app.platform);
+                labels.push_as(prefix, APP_VERSION, &app.version);
+            }
+            // A preflight has none of the app's headers.
+            None if self.headers.contains_key(ORIGIN) => labels.push_as(prefix, PLATFORM, "web"),
+            None => {}
+        }
+        labels.push_as(prefix, GATEWAY, gateway);
+        labels.push_client(prefix, &client_labels(self.headers));
+        Some(labels)
+    }
+
+    /// The hashes equal those of the nodes, so that a user whom both refuse counts once.
+    pub(super) fn attempt(&self) -> Attempt {
+        let prefix = AddressPrefix::parse(&self.address.to_string());
+        let address = prefix.map(|prefix| sources::address(hash(b"address source", prefix.as_bytes())));
+        let account = self.account.map(|account| sources::account(hash(b"account source", account)));
+        Attempt::new(&Vec::from_iter(account.into_iter().chain(address)), &[])
+    }
+}
+
+fn hash(purpose: &[u8], value: &[u8]) -> u64 {
+    sha256(&[purpose, value]).0.first_chunk().map_or(0, |head| u64::from_be_bytes(*head))
+}
+
+pub(crate) fn client_app(headers: &HeaderMap) -> Option<App> {
+    App::parse(headers.get(APP_METADATA)?.to_str().ok()?)
+}
+
+pub(crate) fn client_labels(headers: &HeaderMap) -> ClientLabels {
+    headers.get(LABELS_METADATA).and_then(|value| value.to_str().ok()).map(ClientLabels::parse).unwrap_or_default()
+}
+
+/// The step that fails if a request is refused. A prefix and the allow list are ignored, because they may be the fault.
+pub(crate) fn step_of(path: &str) -> Option<Step> {
+    let method = methods::find(&path[path.rfind("/kindred.")?..], &[])?;
+    Some(match method.name().split_once('/')? {
+        ("Status" | "Keys", _) => return None,
+        ("AccountRecovery", _) | (_, "Register") => Step::SignIn,
+        (_, "ScanTicket") => Step::Scan,
+        (_, "ApproveTicket" | "DenyTicket") => Step::Approve,
+        ("Pairing" | "Nonces", _) | (_, "GetCluster") => Step::Open,
+        ("Handoff", _) => Step::History,
+        _ => Step::Connect,
+    })
+}

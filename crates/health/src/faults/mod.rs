@@ -1,0 +1,153 @@
+//! The lasting records of faults. Anomalies come and go with each window; users, alerts and webhooks see only these.
+//!
+//! Any node may update the records, and nodes merge their copies, so that nothing here needs a leader or a quorum. The
+//! copy that saw a fault last wins, so a node that is cut off from the affected users cannot end it for the others.
+
+mod tracker;
+
+use std::cmp::Reverse;
+
+use serde::{Deserialize, Serialize};
+pub use tracker::update;
+
+use crate::limits::SNAPSHOT_EVENTS_MAX;
+use crate::snapshot::Anomaly;
+use crate::steps::{Step, Users};
+
+const DIFFERENCES_MAX: usize = 5;
+/// In percentage points.
+const DIFFERENCE_MIN: u32 = 15;
+/// Records that were opened this close together may have been opened without knowledge of each other.
+const RACE_MS: u64 = 10_000;
+
+/// Who needs to know of a fault.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Severity {
+    /// Only operators see it. Users may not be affected.
+    #[default]
+    Notice,
+    /// Users are told, but nobody is paged.
+    Warning,
+    Critical,
+    /// Critical, for most users of a step.
+    Outage,
+}
+
+impl Severity {
+    pub const ALL: [Self; 4] = [Self::Notice, Self::Warning, Self::Critical, Self::Outage];
+
+    pub fn name(self) -> &'static str {
+        ["notice", "warning", "critical", "outage"][self as usize]
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum FaultState {
+    #[default]
+    Active,
+    /// No user has been affected lately, but the fault may return.
+    Recovering,
+    Ended,
+}
+
+impl FaultState {
+    pub fn name(self) -> &'static str {
+        ["active", "recovering", "ended"][self as usize]
+    }
+}
+
+/// `kindred.status.v1.Fault` describes the fields.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Fault {
+    pub id: String,
+    pub state: FaultState,
+    pub severity: Severity,
+    pub started_ms: u64,
+    pub detected_ms: u64,
+    pub last_seen_ms: u64,
+    pub last_loss_ms: u64,
+    pub ended_ms: u64,
+    pub cause: String,
+    pub next_step: String,
+    pub users: u64,
+    pub tickets: Vec<String>,
+    pub symptoms: Vec<Anomaly>,
+    pub differences: Vec<Difference>,
+    #[serde(skip)]
+    pub user_hashes: Users,
+    pub window_seconds: u32,
+}
+
+impl Fault {
+    pub fn is_open(&self) -> bool {
+        self.state != FaultState::Ended
+    }
+
+    /// The step of its cause.
+    pub fn step(&self) -> Step {
+        self.symptoms.first().map(|cause| cause.step).unwrap_or_default()
+    }
+
+    /// Whether two nodes have each opened a record for one fault.
+    fn duplicates(&self, other: &Self) -> bool {
+        let (Some(own), Some(theirs)) = (self.symptoms.first(), other.symptoms.first()) else { return false };
+        let is_race = self.detected_ms.abs_diff(other.detected_ms) <= RACE_MS;
+        let overlaps = self.detected_ms <= other.last_seen_ms && other.detected_ms <= self.last_seen_ms;
+        ((is_race || overlaps) && own.is_same(theirs)) || (is_race && (own.names(theirs) || theirs.names(own)))
+    }
+}
+
+/// A label that is more common among the affected users than among the rest.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Difference {
+    pub dimension: String,
+    pub value: String,
+    pub affected_percent: u32,
+    pub others_percent: u32,
+}
+
+impl Difference {
+    /// Takes each label with its share of the affected users and of the others.
+    pub(crate) fn largest<'a>(labels: impl Iterator<Item = ((&'a str, &'a str), f64, f64)>) -> Vec<Self> {
+        let all = labels.map(|((dimension, value), affected, others)| Self {
+            dimension: dimension.to_owned(),
+            value: value.to_owned(),
+            affected_percent: libm::round(100.0 * affected) as u32,
+            others_percent: libm::round(100.0 * others) as u32,
+        });
+        let points = |it: &Self| it.affected_percent.saturating_sub(it.others_percent);
+        let mut largest: Vec<_> = all.filter(|it| points(it) >= DIFFERENCE_MIN).collect();
+        largest.sort_by_key(|it| Reverse(points(it)));
+        largest.truncate(DIFFERENCES_MAX);
+        largest
+    }
+}
+
+/// Merges a copy of a record into `faults`, which stay ordered by their detection.
+pub fn add(faults: &mut Vec<Fault>, copy: &Fault) {
+    let mut merged = copy.clone();
+    for known in faults.extract_if(.., |known| known.id == copy.id || known.duplicates(copy)) {
+        let (detected_ms, id) = (known.detected_ms, known.id.clone()).min((merged.detected_ms, merged.id.clone()));
+        let started_ms = known.started_ms.min(merged.started_ms);
+        let latest =
+            if (known.last_seen_ms, known.state) >= (merged.last_seen_ms, merged.state) { known } else { merged };
+        merged = Fault { id, detected_ms, started_ms, ..latest };
+    }
+    let at = faults.partition_point(|known| (known.detected_ms, &known.id) < (merged.detected_ms, &merged.id));
+    faults.insert(at, merged);
+    faults.truncate(SNAPSHOT_EVENTS_MAX);
+}
+
+pub fn open_worst_first(faults: &[Fault]) -> Vec<&Fault> {
+    let mut open: Vec<_> = faults.iter().filter(|fault| fault.is_open()).collect();
+    open.sort_by_key(|fault| (fault.state, Reverse((fault.severity, fault.users))));
+    open
+}

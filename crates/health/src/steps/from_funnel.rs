@@ -1,0 +1,62 @@
+//! Derives the counts of steps from a funnel, which is all that the nodes, history and files of release 0.3.0 have.
+
+use super::counts::{loss_entry, step_entry};
+use super::{GroupTable, Labels, Loss, Step, StepCount, UserGroup, labels};
+use crate::outcome::{Outcome, sum};
+use crate::recorder::SegmentKey;
+use crate::snapshot::{Segment, SessionCount, SessionEvent, Stage};
+use crate::sources::Sources;
+
+pub(crate) fn from_funnel(segments: &[Segment], sessions: &[SessionCount]) -> Vec<UserGroup> {
+    let mut table = GroupTable::default();
+    for segment in segments {
+        table.add(&SegmentKey::of(segment).labels([""; 2]), &of_segment(segment));
+    }
+    for it in sessions {
+        let mut steps = Vec::new();
+        match it.event {
+            SessionEvent::Renewed => step_entry(&mut steps, Step::Connect).succeeded = it.count,
+            SessionEvent::RenewalRefused => add_loss(&mut steps, Step::Connect, &it.reason, it.count, &it.sources),
+            SessionEvent::SignedOut => add_loss(&mut steps, Step::SignOut, &it.reason, it.count, &it.sources),
+        }
+        table.add(
+            &Labels::from_iter([(labels::PLATFORM, &*it.platform), (labels::APP_VERSION, &it.app_version)]),
+            &steps,
+        );
+    }
+    table.bounded(usize::MAX, usize::MAX)
+}
+
+fn of_segment(segment: &Segment) -> Vec<StepCount> {
+    let mut steps = Vec::new();
+    // A cancelled ticket is either unscanned, or also an unfinished scan.
+    for it in segment.failures.iter().chain(&segment.declined).filter(|it| it.reason != "TICKET_CANCELLED") {
+        add_loss(&mut steps, Step::of_stage(it.stage), &it.reason, it.count, &it.sources);
+    }
+    for it in &segment.unfinished {
+        let step = if it.stage == Stage::History { Step::HistoryStart } else { Step::Answer };
+        add_loss(&mut steps, step, &it.reason, it.count, &it.sources);
+    }
+    let unanswered = Outcome::ScanUnfinished.count(segment);
+    step_entry(&mut steps, Step::Answer).succeeded = segment.scans_due.saturating_sub(unanswered);
+    step_entry(&mut steps, Step::HistoryStart).succeeded = segment.history_begun;
+    step_entry(&mut steps, Step::History).succeeded = segment.history_complete;
+    // Whoever attempted a step has completed the one before it.
+    let mut later = segment.linked;
+    for (step, counted) in
+        [(Step::Link, 0), (Step::Approve, segment.approved), (Step::Scan, segment.scanned), (Step::Open, 0)]
+    {
+        let count = step_entry(&mut steps, step);
+        count.succeeded = later.max(counted);
+        later = sum(count.losses.iter().map(|loss| loss.count).chain([count.succeeded]));
+    }
+    steps.retain(|count| count.succeeded > 0 || !count.losses.is_empty());
+    steps
+}
+
+fn add_loss(steps: &mut Vec<StepCount>, step: Step, reason: &str, count: u64, sources: &Sources) {
+    if count > 0 {
+        let loss = Loss { count, other_users: count, sources: sources.clone(), ..Loss::default() };
+        loss_entry(&mut step_entry(steps, step).losses, reason).add(&loss);
+    }
+}

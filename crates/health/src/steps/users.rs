@@ -1,0 +1,46 @@
+//! Counts distinct users in bounded memory, so that retries add nothing, through whichever nodes they come.
+
+use serde::{Deserialize, Serialize};
+
+use crate::limits::USER_HASHES_MAX;
+
+/// The lowest hashes of a set of users, in ascending order. This is a k-minimum-values sketch. Unlike HyperLogLog, it
+/// is exact for the few users who decide a verdict, and it shows whether two sets overlap.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(transparent)]
+#[non_exhaustive]
+pub struct Users(pub(crate) Vec<u32>);
+
+impl Users {
+    pub(crate) fn insert(&mut self, hash: u32) {
+        if let Err(at @ ..USER_HASHES_MAX) = self.0.binary_search(&hash) {
+            self.0.truncate(USER_HASHES_MAX - 1);
+            self.0.insert(at, hash);
+        }
+    }
+
+    pub(crate) fn add(&mut self, other: &Self) {
+        other.0.iter().for_each(|hash| self.insert(*hash));
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn count(&self) -> u64 {
+        let known = self.0.len() as u64;
+        (known.saturating_sub(1) * u64::from(u32::MAX) / u64::from(self.threshold().max(1))).max(known)
+    }
+
+    /// Whether most of these users are among the `others`.
+    pub(crate) fn is_mostly_within(&self, others: &Self) -> bool {
+        let comparable = || self.0.iter().filter(|hash| **hash <= others.threshold());
+        let shared = comparable().filter(|hash| others.0.binary_search(hash).is_ok()).count();
+        shared >= 3 && 2 * shared > comparable().count()
+    }
+
+    /// The hash up to which the set is complete.
+    fn threshold(&self) -> u32 {
+        self.0.get(USER_HASHES_MAX - 1).copied().unwrap_or(u32::MAX)
+    }
+}

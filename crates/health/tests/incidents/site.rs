@@ -1,0 +1,155 @@
+//! One node's health, from single users' steps to the records of faults and the public message.
+
+use kindred_health::analysis::Analysis;
+use kindred_health::anomalies::find;
+use kindred_health::diagnosis::{Diagnosis, Report, diagnose_client};
+use kindred_health::faults::{self, Fault};
+use kindred_health::history::History;
+use kindred_health::limits::RECENT_WINDOWS;
+use kindred_health::recorder::{Observation, Recorder, SegmentKey};
+use kindred_health::snapshot::{Cohort, Snapshot};
+use kindred_health::sources;
+use kindred_health::steps::{Attempt, Labels, NO_ANSWER, Step, StepResult};
+use kindred_health::summary::summarize_faults;
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+use crate::world::pick;
+
+#[derive(Clone)]
+pub struct User {
+    pub version: &'static str,
+    pub phone: &'static str,
+    pub browser: &'static str,
+    pub gateway: &'static str,
+    pub tenant: String,
+    pub address: u64,
+    /// From 0 to 1.
+    pub luck: f64,
+    /// The step that goes otherwise than usual.
+    pub twist: Option<(Step, StepResult)>,
+    pub opens: u32,
+    pub scans: u32,
+}
+
+impl User {
+    pub fn lose_if(&mut self, is_affected: bool, step: Step, reason: &'static str) {
+        if is_affected {
+            self.twist = Some((step, StepResult::Lost(reason)));
+        }
+    }
+}
+
+pub struct Site {
+    pub rng: StdRng,
+    pub now_ms: u64,
+    pub users_per_second: u32,
+    pub recorder: Recorder,
+    pub history: History,
+    pub faults: Vec<Fault>,
+    /// Each public message that differs from the one before it.
+    pub messages: Vec<String>,
+}
+
+impl Site {
+    /// A site that has been healthy for two minutes.
+    pub fn new(seed: u64) -> Self {
+        let rng = StdRng::seed_from_u64(crate::seed() << 16 | seed);
+        let (recorder, history, faults, messages) = Default::default();
+        let mut site =
+            Self { rng, now_ms: 1_800_000_000_000, users_per_second: 1, recorder, history, faults, messages };
+        site.run(120, |_| {});
+        site.messages.drain(..site.messages.len() - 1);
+        site
+    }
+
+    pub fn run(&mut self, seconds: u32, change: impl Fn(&mut User)) {
+        for _ in 0..seconds {
+            self.now_ms += 1_000;
+            for _ in 0..self.users_per_second {
+                let mut user = self.user();
+                change(&mut user);
+                self.visit(&user);
+            }
+            if self.now_ms.is_multiple_of(10_000) {
+                self.detect();
+            }
+        }
+    }
+
+    fn user(&mut self) -> User {
+        let rng = &mut self.rng;
+        let mut user = User {
+            version: pick(rng, &["5.2", "5.2", "5.3"]),
+            phone: pick(rng, &["8.0", "8.0", "8.1"]),
+            browser: pick(rng, &["Chrome", "Firefox", "Safari"]),
+            gateway: pick(rng, &["gw-1", "gw-2"]),
+            tenant: pick(rng, &["a", "b"]).to_owned(),
+            address: rng.random(),
+            luck: rng.random(),
+            twist: None,
+            opens: 1,
+            scans: 1,
+        };
+        user.lose_if(rng.random_bool(0.12), Step::Answer, NO_ANSWER);
+        user.lose_if(rng.random_bool(0.02), Step::Approve, "TICKET_DENIED");
+        user
+    }
+
+    fn visit(&mut self, user: &User) {
+        let now_ms = self.now_ms;
+        let key = SegmentKey::new("eu", ("web", user.version), 0, Cohort::None);
+        let labels =
+            Labels::from_iter([("browser", user.browser), ("gateway", user.gateway), ("label.tenant", &user.tenant)]);
+        let details = [labels.as_str(), ""];
+        let sources = [sources::address(user.address), sources::account(self.rng.random())];
+        let result = |step| user.twist.filter(|it| it.0 == step).map_or(StepResult::Succeeded(Some(200)), |it| it.1);
+        let has_failed = |step| !matches!(result(step), StepResult::Succeeded(_));
+        for _ in 0..user.opens {
+            let opened = [Observation::Step(Step::Open, result(Step::Open))];
+            self.recorder.record_pairing(now_ms, 0, &key, &opened, &Attempt::new(&sources[..1], &[]), details);
+        }
+        let key = key.with_approver("eu", Some(("ios", user.phone)));
+        for _ in (0..user.scans).filter(|_| !has_failed(Step::Open)) {
+            let ticket: [u8; 16] = self.rng.random();
+            self.recorder.expect_answer(now_ms, ticket, 160_000);
+            let mut observations = vec![Observation::Scanned];
+            for step in [Step::Scan, Step::Answer, Step::Approve, Step::Link, Step::History, Step::StayLinked] {
+                observations.extend((step != Step::Answer).then(|| Observation::Step(step, result(step))));
+                match step {
+                    _ if has_failed(step) => break,
+                    Step::Answer => self.recorder.record_answer(ticket, result(step)),
+                    Step::Link => observations.push(Observation::Linked),
+                    _ => {}
+                }
+            }
+            self.recorder.record_pairing(now_ms, 0, &key, &observations, &Attempt::new(&sources, &ticket), details);
+        }
+    }
+
+    fn windows(&self) -> [Analysis; 4] {
+        let baseline = self.history.baseline("a", self.now_ms);
+        RECENT_WINDOWS.map(|seconds| {
+            let counts = self.recorder.windows().snapshot(self.now_ms, seconds);
+            Analysis::new(Snapshot { taken_at_ms: self.now_ms, baseline: baseline.clone(), ..counts })
+        })
+    }
+
+    fn detect(&mut self) {
+        for minute in self.recorder.take_changed_minutes(self.now_ms) {
+            self.history.save("a", &self.recorder.windows().minute(minute));
+        }
+        let windows = self.windows();
+        faults::update(&mut self.faults, &find(&windows.each_ref()), self.now_ms);
+        self.messages.push(summarize_faults(&windows.each_ref(), &self.faults, 1).message);
+        self.messages.dedup();
+    }
+
+    pub fn diagnose(&self, report: &Report, browser: &str) -> Diagnosis {
+        diagnose_client(&self.windows().each_ref(), &self.faults, report, &Labels::from_iter([("browser", browser)]))
+    }
+
+    pub fn causes(&self) -> Vec<&str> {
+        self.faults.iter().map(|fault| fault.cause.as_str()).collect()
+    }
+}

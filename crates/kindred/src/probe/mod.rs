@@ -1,0 +1,82 @@
+//! `kindred probe`: does what a user does, through the public URL (docs/how-to/monitor.md).
+//!
+//! [`journey`] has the user's steps. It uses the ordinary Rust client, with [`transport`] in the place of a browser.
+
+mod cors;
+mod flags;
+mod journey;
+pub mod limits;
+mod login;
+pub mod metrics;
+mod problem;
+mod report;
+mod round;
+mod transport;
+
+use std::time::Duration;
+
+use kindred_cli::output::Exit;
+use kindred_cli::process::signals::{self, Hangup};
+use kindred_cli::process::{task_panicked, watch_parent};
+use kindred_node::readiness::Answer;
+use kindred_wire::net::{Net as _, Tcp};
+use kindred_wire::tasks::CriticalTasks;
+use tokio::time::{Instant, sleep_until};
+
+pub use self::flags::Args;
+use self::flags::Config;
+use self::round::Round;
+use crate::{probes, telemetry};
+
+pub async fn run(args: Args) -> anyhow::Result<()> {
+    signals::install(Hangup::Stops)?;
+    let config = args.config().map_err(Exit::usage)?;
+    if args.lifeline {
+        watch_parent();
+    }
+    let Some(interval) = args.interval.map(Duration::from_secs) else { return run_once(&args, &config).await };
+    let tasks = CriticalTasks::default();
+    if let Some(address) = &args.listen_operations {
+        let render = telemetry::metrics(&tasks, telemetry::Component::Probe)?;
+        metrics::describe();
+        let listener = Tcp.listen(address.clone()).await;
+        let listener = listener.map_err(|error| Exit::usage(format!("cannot listen on {address}: {error}")))?;
+        // Failed rounds leave the probe ready, or an outage would block the deployment that fixes it.
+        let ready = || Answer { why: Vec::new(), degraded: Vec::new() };
+        tasks.spawn("operations listener", probes::serve(listener, ready, render, config.env.clone()));
+    }
+    tokio::select! {
+        task = tasks.panicked() => Err(task_panicked(task)),
+        result = run_continuously(&args, &config, interval) => result,
+    }
+}
+
+async fn run_once(args: &Args, config: &Config) -> anyhow::Result<()> {
+    let mut round = Round::new(config);
+    let report = signals::unless_interrupted(round.run()).await;
+    round.clean_up().await;
+    let report = report.ok_or_else(|| Exit::failed("the probe was interrupted"))?;
+    args.output.print(&report, report.table())?;
+    report.failure.map_or(Ok(()), |failure| Err(Exit::failed(format!("the probe failed at {}", failure.step.name()))))
+}
+
+async fn run_continuously(args: &Args, config: &Config, interval: Duration) -> anyhow::Result<()> {
+    let mut failures = 0_u32;
+    loop {
+        let started = Instant::now();
+        let mut round = Round::new(config);
+        if let Some(report) = signals::unless_interrupted(round.run()).await {
+            failures = if report.ok { 0 } else { failures.saturating_add(1) };
+            metrics::record(&report, failures);
+            args.output.print(&report, report.line())?;
+        }
+        round.clean_up().await;
+        // The alert waits for a second failure.
+        let wait = if failures == 1 { interval.min(limits::CONFIRMATION_INTERVAL) } else { interval };
+        tokio::select! {
+            biased;
+            () = signals::interrupted() => return Ok(()),
+            () = sleep_until(started + wait) => {}
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! What gateways report, as `kindred ctl status` and health show it.
+
+use kindred_cli::launcher::Signal;
+use kindred_tests::http::send_request;
+use kindred_tests::run_test;
+use kindred_wire::metrics::{LISTENER_EXPIRING, LISTENER_EXPIRY};
+use kindred_wire::pb::status::v1::Snapshot;
+use kindred_wire::token::Audience;
+use serde_json::Value;
+
+use super::site::{Gateway, Site};
+use crate::support::wait_for;
+
+const OPEN: &str = "/kindred.pairing.v1.Pairing/OpenTicket";
+
+async fn wait_states(site: &Site, expected: &[&str]) -> Value {
+    wait_for("the gateways' reports", async || {
+        let status = site.ctl("status --nodes 1 --wait");
+        let states = Vec::from_iter(status["gateways"].as_array().into_iter().flatten().map(|it| it["state"].clone()));
+        if states == expected { Ok(status) } else { Err(status.to_string()) }
+    })
+    .await
+}
+
+async fn from_foreign_page(gateway: &Gateway, path: &str, headers: &str) {
+    let headers = format!("origin: https://app.example.com\r\n{headers}");
+    let (head, _) = send_request(&gateway.address, &format!("OPTIONS {path}"), &headers).await.unwrap();
+    assert!(head.starts_with("HTTP/1.1 403"), "{head}");
+}
+
+/// The step, reason, users and labels of each loss.
+fn losses(snapshot: &Snapshot) -> Vec<String> {
+    let mut rows = Vec::new();
+    for group in &snapshot.groups {
+        let labels = group.labels.trim().replace('\n', " ");
+        for count in &group.steps {
+            let step = count.step();
+            rows.extend(
+                count.losses.iter().map(|it| format!("{step:?} {} {} {labels}", it.reason, it.user_hashes.len())),
+            );
+        }
+    }
+    rows.sort();
+    rows
+}
+
+#[tokio::test]
+async fn refusals_labels_and_restarts_reach_health() {
+    run_test(async {
+        let site = Site::start().await;
+        let mut gateway = site.gateway("--open-registration --name edge --trusted-proxy 127.0.0.1").await;
+        for address in ["192.0.2.1", "192.0.2.1", "203.0.113.1"] {
+            from_foreign_page(&gateway, OPEN, &format!("x-forwarded-for: {address}\r\n")).await;
+        }
+        from_foreign_page(&gateway, "/api/kindred.pairing.v1.Pairing/ScanTicket", "").await;
+        from_foreign_page(&gateway, "/junk", "").await;
+        from_foreign_page(&gateway, OPEN, "kindred-app: kindred-probe/1\r\n").await;
+        let phone = site.register("ann").await;
+        let browser = gateway.browser().with("kindred-app", "ios/8").with("kindred-labels", "os=iOS&BAD=1");
+        let browser = browser.with("kindred-gateway", "other");
+        browser.bearer("garbled").list(&phone).await.unwrap_err();
+        for _ in 0..12 {
+            browser.client().renew_token(&phone, Audience::Edge, || 0, site.users.request_id()).await.unwrap();
+        }
+        gateway.signal(Signal::TERM);
+        wait_for("the exit", async || gateway.process.0.try_wait().unwrap().ok_or_else(String::new)).await;
+        let status = wait_states(&site, &["stopped"]).await;
+        let refusal = &status["gateways"][0]["refusals"][0];
+        assert!(refusal["count"] == 6 && refusal["latest"] == "\"https://app.example.com\"", "{status}");
+
+        let _restarted = site.gateway("--open-registration --name edge").await;
+        wait_states(&site, &["live"]).await;
+        let snapshot = site.operator.health(300).await.unwrap();
+        let expected = [
+            "Connect GATEWAY_RENEWALS 1 platform=ios app_version=8 gateway=edge os=iOS",
+            "Connect GATEWAY_TOKEN 1 platform=ios app_version=8 gateway=edge os=iOS",
+            "Open GATEWAY_ORIGIN 2 platform=web gateway=edge",
+            "Scan GATEWAY_ORIGIN 1 approver_platform=web approver_gateway=edge",
+        ];
+        assert_eq!(losses(&snapshot), expected);
+        // The node counts the renewals that succeed, with the labels that the gateway forwards.
+        let mut forwarded =
+            snapshot.groups.iter().filter(|it| it.labels.contains("gateway=edge") && it.labels.contains("os=iOS"));
+        assert!(forwarded.any(|group| group.steps.iter().any(|count| count.succeeded > 0)), "{snapshot:?}");
+        let markers = snapshot.markers.iter().filter(|marker| marker.subject == "gateway edge");
+        let changes: Vec<_> = markers.map(|marker| marker.change.as_str()).collect();
+        assert_eq!(changes[1..], ["stopped", &format!("{}, and changed its --trusted-proxy", changes[0])]);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_differing_gateway_and_its_expired_certificate_are_notices() {
+    run_test(async {
+        let site = Site::start().await;
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut params = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();
+        params.not_after = rcgen::date_time_ymd(2020, 1, 1);
+        std::fs::write(site.path("public.pem"), params.self_signed(&key).unwrap().pem()).unwrap();
+        std::fs::write(site.path("public.key"), key.serialize_pem()).unwrap();
+        let _plain = site.gateway("--open-registration").await;
+        let flags = "--open-registration --require-dpop --public-certificate public.pem --public-key public.key";
+        let expired = site.gateway(flags).await;
+        expired.wait_metric(LISTENER_EXPIRY, "listener=\"public\"", 1_577_836_800.0).await;
+        expired.wait_metric(LISTENER_EXPIRING, "listener=\"public\"", 1.0).await;
+
+        let status = wait_states(&site, &["live", "live"]).await;
+        let kinds = status["notices"].as_array().unwrap().iter().map(|notice| notice["kind"].as_str().unwrap());
+        assert_eq!(Vec::from_iter(kinds), ["gateways_differ", "gateway_certificate"]);
+        assert_eq!(status["gateways"][0]["differences"][0], "--require-dpop");
+        assert_eq!(status["gateways"][0]["certificates"][0]["purpose"], "cluster");
+        assert_eq!(status["nodes"][0]["clock_offset_ms"], 0);
+    })
+    .await;
+}
