@@ -40,9 +40,10 @@ impl Problem {
             }
             (_, "dpop") => "Check that --public-url on every gateway has the probe's --url.",
             (Reason::NonceStale, _) => "Give all gateways the same --dpop-nonce-key.",
-            (Reason::CallerNotAllowed, _) => {
-                "Check the setting that the cause names. The probe's --account must be the id of its test user."
+            (Reason::CallerNotAllowed, _) if message.contains("--account-claim") => {
+                "Give the probe the login of a test user, and that user's id as --account."
             }
+            (Reason::CallerNotAllowed, _) => "Check --url, the proxy's routes and the gateway's allow lists.",
             (Reason::AccountExists, _) => "Give the probe another test user and --account.",
             (Reason::AccountLocked, _) => "Unlock the probe's account.",
             (Reason::RateLimited, _) => "Check the gateways' --trusted-proxy and rate limits, and any open incident.",

@@ -87,6 +87,7 @@ fn proxy(gateway: &Gateway) -> Router {
         let (prefix, rest) = path[1..].split_once('/').unwrap();
         *request.uri_mut() = format!("/{rest}").parse().unwrap();
         let (mut head, body) = upstream.send(request.map(tonic::body::Body::new)).await.unwrap().into_parts();
+        head.headers.remove(http::header::TRANSFER_ENCODING);
         let mut body = Body::new(body);
         match prefix {
             "buffering" => body = Body::from(to_bytes(body, usize::MAX).await.unwrap_or_default()),
