@@ -53,7 +53,8 @@ pub(super) async fn page(State(nodes): State<Arc<Nodes>>, uri: Uri) -> Page {
     {
         page.push(Notice::nodes_missing(&snapshot.nodes_missing));
     }
-    for finding in gateways.iter().flat_map(findings) {
+    // A missing gateway is among the faults.
+    for finding in gateways.iter().flat_map(findings).filter(|finding| finding.kind != "gateway_missing") {
         page.push(Notice::new(Tone::Warning, &capitalized(&finding.message), &finding.next_step.replace('`', "")));
     }
     match &gateways {

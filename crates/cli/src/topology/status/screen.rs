@@ -12,7 +12,7 @@ use crate::topology::{count, named, size};
 pub const SCREEN_LINES_MAX: usize = CLUSTER_LINES_MAX + TABLE_HEAD_LINES + GATEWAYS_MAX + 1;
 pub const SCREEN_COLUMNS_MAX: usize = 120;
 /// Everything above the table of gateways.
-const CLUSTER_LINES_MAX: usize = 34;
+const CLUSTER_LINES_MAX: usize = 38;
 const GATEWAYS_MAX: usize = 6;
 const FINDINGS_LINES_MAX: usize = 14;
 /// The faults that precede the cluster's problems. They leave room for the worst of those.
