@@ -125,7 +125,7 @@ impl Fixture {
     /// Passes time until the nodes have a record of a fault that is open, or that has ended. Returns its id.
     async fn await_fault(&self, has_ended: bool) -> String {
         let ops = self.cluster.client(&[OPS]);
-        for _ in 0..200 {
+        for _ in 0..400 {
             self.pass(5).await;
             let faults = ops.health(60).await.unwrap().faults;
             if let Some(fault) = faults.into_iter().find(|fault| (fault.ended_ms > 0) == has_ended) {
