@@ -69,7 +69,7 @@ export const GetHealthReplySchema: GenMessage<GetHealthReply> = /*@__PURE__*/
  */
 export type Snapshot = Message<"kindred.status.v1.Snapshot"> & {
   /**
-   * End of the window on the answering node's clock, in ms since the Unix epoch.
+   * End of the window on the median of the nodes' clocks, in ms since the Unix epoch.
    *
    * @generated from field: uint64 taken_at_ms = 1;
    */
