@@ -313,6 +313,7 @@ test('a refused origin is told from a gateway that does not answer, and neither 
     );
     await page.getByText('Figures', { exact: true }).waitFor({ timeout: WAIT_MS });
     await capture(page, url === gateways[0] ? 'element-refused-origin' : 'element-safe-steps');
+    expect(await page.getByText(/no need to reload|Refresh this page/).count()).toBe(1);
     return page.locator('[part=diagnosis]').innerText();
   };
   const [refused, unreachable] = await Promise.all(gateways.map(show));

@@ -38,7 +38,7 @@ export function linkView(flow: Flow, t: Translator): Child[] {
   const isNoise = isUnscanned && (diagnosis === 'pending' || diagnosis?.cause === 'UNKNOWN');
   return [
     outageView(flow.status, t),
-    notice(failure ? undefined : flow.state, t),
+    notice(failure ? undefined : flow.state, diagnosis, t),
     icon &&
       h(
         'svg',
@@ -171,7 +171,7 @@ function failed({ reason, advice, metadata, incident }: Failure, flow: Flow, t: 
 }
 
 /** The live region exists before its text does, and the countdown stays outside it. */
-function notice(state: State | undefined, t: Translator): Element {
+function notice(state: State | undefined, diagnosis: Flow['diagnosis'], t: Translator): Element {
   const { busy, connection, failure } = state?.status === 'pairing' ? state : ({} as Partial<State>);
   const show = (headline?: string, ...rest: Child[]) =>
     h('p', headline ? { part: 'notice' } : { class: 'unseen' }, h('strong', { role: 'status' }, headline), ...rest);
@@ -180,7 +180,8 @@ function notice(state: State | undefined, t: Translator): Element {
     return show(headline, ' ', ...t.fill('retryIn', { time: timer(busy.retryAt) }));
   }
   if (connection !== 'reconnecting') return show();
-  return show(t.text('reconnecting'), ' ', failure ? english(failure.advice) : t.text('noReload'));
+  const advisesRefresh = diagnosis !== 'pending' && diagnosis?.steps?.includes('REFRESH');
+  return show(t.text('reconnecting'), ' ', failure ? english(failure.advice) : !advisesRefresh && t.text('noReload'));
 }
 
 /** The key keeps a focused button from turning into another. */
