@@ -88,6 +88,36 @@ test('history is stuck on one platform', SLOW, async () => {
     .toContain('may not be able to link');
 });
 
+test.each([
+  { chunks: 600, reason: 'TOO_SLOW' },
+  { chunks: 20, reason: 'SLOW' },
+])('history crawls on one version, without a stall: $reason', SLOW, async ({ chunks, reason }) => {
+  const site = await Deployment.start();
+  const users = await times(36, async (index) => {
+    const isSlow = index % 3 === 0;
+    const user = await linked(newUser(site, { app: { platform: 'web', appVersion: isSlow ? '2.4.0' : '2.3.1' } }));
+    const manifest = { chunks: isSlow ? chunks : 1 };
+    user.phone.handoff.send(user.id, { manifest, sendChunk() {} }).catch(() => {});
+    const receiveChunk = () => new Promise<void>((resolve) => setTimeout(resolve, isSlow ? 8_000 : 0));
+    user.companion.handoff.receive({ receiveChunk }).catch(() => {});
+    return user;
+  });
+  await expectAnomaly(site, { step: 'history', value: '2.4.0', reason }, 'not getting their history');
+  const diagnose = () => users[0].companion.diagnose({ reason: 'TIMED_OUT' }, { stage: 'history' });
+  await expect.poll(diagnose, POLL).toMatchObject({ cause: 'APP_VERSION', subject: '2.4.0' });
+});
+
+test('one release loses its storage and links again', SLOW, async () => {
+  const site = await Deployment.start();
+  const device = { platform: 'web', appVersion: '2.4.0' };
+  await times(20, () => linked(newUser(site)));
+  await times(14, async () => {
+    const { phone, network } = await linked(newUser(site, { app: device }));
+    await link(phone, await open('companion', { url: network.url, device }));
+  });
+  await expectAnomaly(site, { reason: 'REPEATED_LINK', value: '2.4.0' }, 'linked again and again');
+});
+
 test('one phone release scans and never approves', SLOW, async () => {
   const site = await Deployment.start();
   // An unfinished scan shows when its ticket expires.

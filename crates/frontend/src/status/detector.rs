@@ -38,6 +38,9 @@ impl Detector {
             let own = self.router.shards().node_name();
             let peers = self.router.shards().health_peers();
             if peers.iter().filter(|(name, can_answer)| **can_answer && **name < own).count() >= DETECTORS {
+                // Every node's baseline leaves out the time of a fault.
+                let faults = self.health.faults().await;
+                faults.iter().filter(|fault| fault.is_open()).for_each(|it| self.monitor.counts.record_fault(it));
                 known = Arc::default();
                 continue;
             }

@@ -104,6 +104,13 @@ impl Counts {
         }
     }
 
+    /// Times a call whose success the node has counted, but without the way from this gateway.
+    pub(crate) fn duration(&self, user: User<'_>, step: Option<Step>, took: std::time::Duration) {
+        if let Some(step @ (Step::SignIn | Step::Open | Step::Approve)) = step {
+            self.record(user, step, StepResult::Took(took.as_millis() as u64));
+        }
+    }
+
     /// Follows a renewal, whose success the node has counted.
     pub(crate) fn renewal(&self, user: User<'_>, session: SessionId) {
         if self.add_call(session, |calls| &mut calls.renewals) >= REPEATS_MIN {

@@ -123,6 +123,7 @@ impl Call {
     }
 
     async fn relay(self: Arc<Self>, message: Bytes) -> CallResult {
+        let started = tokio::time::Instant::now();
         let unanswered = Unanswered(&self);
         let result = match self.method.access {
             Access::Unchecked if self.method.path == WATCH_TICKET.path => self.watch_ticket(message).await,
@@ -139,6 +140,8 @@ impl Call {
         std::mem::forget(unanswered);
         if let Some(refused) = result.as_ref().err().and_then(Refused::of) {
             self.count(refused);
+        } else if result.is_ok() && self.method.kind == Kind::Write {
+            self.state.counts.duration(self.user(), step_of(self.method.path), started.elapsed());
         }
         Ok(result.map_err(redact::error)?.map(|replies| replies.map_err(redact::error).boxed()))
     }

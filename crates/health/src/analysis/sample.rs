@@ -154,7 +154,7 @@ impl Sample {
     }
 
     /// A gateway that refuses a call knows only some of its dimensions, so the cell has no successes to be compared
-    /// with. Such failures are spread over the cells that agree in the known dimensions, in proportion to their attempts.
+    /// with. Such failures are spread over the cells that agree in the known dimensions, by their attempts.
     fn place(&mut self, cell: Cell) {
         let is_host = |other: &Group| {
             // Only a key that lacks the policy says nothing about the cohort.

@@ -151,7 +151,13 @@ impl Anomaly {
             REPORTED | traffic::NO_TRAFFIC | "" => 0,
             SLOW => 1,
             GATEWAY_MISSING | crate::steps::REPEATED_LINK => 4,
-            _ if matches!(self.step, Step::Answer | Step::HistoryStart | Step::History | Step::SignOut) => 2,
+            _ if matches!(
+                self.step,
+                Step::Answer | Step::HistoryStart | Step::History | Step::SignOut | Step::Connect
+            ) =>
+            {
+                2
+            }
             _ => 3,
         }
     }

@@ -108,7 +108,10 @@ fn describe(window: &Analysis, model: &Model, group: &Group) -> Option<Finding> 
     let is_inside = |key: &Group| is_inside(model, group, key);
     let reason = if measure.kind == Kind::Reported { REPORTED } else { model.sample.top_reason(is_inside) };
     let keys = || model.sample.cells.iter().map(|cell| cell.key).filter(is_inside);
-    if POLICY_REFUSALS.contains(&reason) && keys().any(|key| key.get(CANDIDATE).is_none()) {
+    // A minimum version that no version meets is a mistake.
+    let is_total = group.get(VERSION).is_none() && model.sample.tally(is_inside).rate() >= 0.9;
+    let is_intended = !is_total && model.sample.tally(|_| true).rate() < 0.5;
+    if POLICY_REFUSALS.contains(&reason) && is_intended && keys().any(|key| key.get(CANDIDATE).is_none()) {
         return None;
     }
     let only = |dimension| keys().next()?.get(dimension).filter(|it| keys().all(|key| key.get(dimension) == Some(*it)));
@@ -130,7 +133,10 @@ fn describe(window: &Analysis, model: &Model, group: &Group) -> Option<Finding> 
     };
     let mut losses = Loss::default();
     // Ordinary losses for other reasons would keep the fault from recovering.
-    window.losses(measure, *group).filter(|loss| loss.reason == reason || reason == REPORTED).for_each(|loss| losses.add(loss));
+    window
+        .losses(measure, *group)
+        .filter(|loss| loss.reason == reason || reason == REPORTED)
+        .for_each(|loss| losses.add(loss));
     if measure.is_of_losses() {
         let lag_ms = if measure.step == Step::Answer { ANSWER_DEADLINE_MS } else { 0 };
         losses.first_ms = losses.first_ms.max(rise_ms(&window.snapshot, measure.step)).saturating_sub(lag_ms);
@@ -143,8 +149,12 @@ fn severity(model: &Model, group: &Group, reason: &str, count: u64) -> Severity 
     let is_refused = step.outcome(reason) == Outcome::LinkFailed || step == Step::SignIn;
     let reasons = model.sample.reasons(|key| group.contains(key));
     let unverified: f64 = reasons.filter(|(reason, _)| !is_verified(&model.measure, reason)).map(|it| it.1).sum();
+    // The users of some apps always link often, as from private windows.
+    if step == Step::StayLinked && !model.knows_usual && *group == Group::default() {
+        return Severity::Notice;
+    }
     // A policy may be meant to refuse, and the guardrail has its own alert.
-    if unverified > 0.0 || (is_refused && group.get(POLICY).is_some()) {
+    if unverified > 0.0 || (is_refused && (group.get(POLICY).is_some() || POLICY_REFUSALS.contains(&reason))) {
         Severity::Warning
     } else if is_refused && count >= model.sample.tally(|_| true).shown().1.div_ceil(2) {
         Severity::Outage

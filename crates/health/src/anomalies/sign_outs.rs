@@ -17,7 +17,7 @@ const WAVE_MIN: f64 = 10.0;
 /// A wave has at least this many times the usual users.
 const WAVE_FACTOR: f64 = 1.5;
 /// The shortest baseline from which a usual number is taken.
-const PAST_SECONDS_MIN: u64 = 300;
+const PAST_SECONDS_MIN: u64 = 45;
 /// Without an established baseline, sign-outs in this share of the sessions that were seen are a wave.
 const UNFAMILIAR_SHARE: f64 = 0.25;
 /// A label is named if it has this share of the excess.
@@ -59,7 +59,9 @@ fn wave(window: &Analysis, shorter: &[&Analysis], reason: &str) -> Option<Findin
     let usual = |loss: &Loss| if has_past { scale * loss.users() as f64 } else { 0.0 };
     let count: f64 = now.clone().map(|(_, loss)| weights.split(loss).0).sum();
     let expected: f64 = sign_outs(&past.groups, reason).map(|(_, loss)| usual(loss)).sum();
-    let exceeds_past = count > WAVE_FACTOR * expected && poisson_gain(count, WAVE_FACTOR * expected + 1.0) >= GAIN_MIN;
+    // A short past may have missed a few by chance.
+    let highest = WAVE_FACTOR * expected + 1.0 + 2.0 * scale;
+    let exceeds_past = count > highest && poisson_gain(count, highest) >= GAIN_MIN;
     let is_large = count >= UNFAMILIAR_SHARE * active.max(was_active) && snapshot.window_seconds >= 300;
     let is_wave = count >= WAVE_MIN && ((has_past && exceeds_past) || (!past.is_established() && is_large));
     let has_ended = shorter.iter().map(|it| &it.snapshot).any(|recent| {

@@ -61,7 +61,7 @@ pub(super) fn missing_scans(recent: &Analysis, longer: &Analysis) -> Option<Find
         own.expected = own.expected.max(missing.min(own_opens.now * scans_per_open));
         let other_codes = Level { now: others.now, expected: (all_opens.now - own_opens.now) * scans_per_open };
         let is_opening = match is_known_later {
-            true => all_opens.is_steady() && others.is_steady(),
+            true => all_opens.is_steady() && all_opens.expected - all_opens.now < missing / 3.0 && others.is_steady(),
             false => own_opens.is_steady() && (group.rank() == 0 || other_codes.is_steady()),
         };
         let has_stopped = own.now <= SCANS_LEFT_MAX * own.expected && own.fall_gain() >= GAIN_MIN;
@@ -69,7 +69,7 @@ pub(super) fn missing_scans(recent: &Analysis, longer: &Analysis) -> Option<Find
             .then_some((group, own, is_opening))
     });
     let score = |(group, own, is_opening): &(&Group, Level, bool)| {
-        (*is_opening, own.fall_gain() as u64, std::cmp::Reverse(group.dimension().map(|dimension| dimension.0)))
+        (own.fall_gain() as u64, *is_opening, std::cmp::Reverse(group.dimension().map(|dimension| dimension.0)))
     };
     let (group, own, is_opening) = candidates.max_by_key(score)?;
     let (reason, severity) = if is_opening { (NOT_SCANNED, Severity::Warning) } else { (NO_TRAFFIC, Severity::Notice) };
@@ -98,7 +98,7 @@ fn levels(recent: &Analysis, longer: &Analysis, step: Step, scale: f64) -> BTree
         recent.snapshot.groups.iter().filter_map(|it| Some((it.step(step)?, longer.names.key(&it.labels), true)));
     for (count, key, is_recent) in longer.rows(step).map(|(key, count)| (count, key, false)).chain(recent) {
         let key = if is_sampled { key.without_details() } else { key };
-        let attempts = count.attempts() as f64;
+        let attempts = if step == Step::Open { count.succeeded } else { count.attempts() } as f64;
         for label in key.dimensions().map(|it| key.project(&[it])).chain([Group::default()]) {
             let level = levels.entry(label).or_default();
             level.now += if is_recent { attempts } else { 0.0 };

@@ -13,6 +13,8 @@ use crate::snapshot::Anomaly;
 use crate::steps::labels::{self, APP_LABEL_PREFIX, APPROVER_PREFIX};
 use crate::steps::{GatewayRefusal, Journey, NO_ANSWER, NOT_BEGUN, REPEATED_LINK, Step, TOO_SLOW};
 
+const ROLL_BACK: &str = "Check `kindred ctl rollout status`, and roll the policy back.";
+
 impl Anomaly {
     /// A plural noun for the occurrences, such as `stalled handoffs`.
     pub fn title(&self) -> &'static str {
@@ -111,6 +113,9 @@ impl Anomaly {
         let check = refusal.map_or_else(|| self.check(), GatewayRefusal::advice);
         let value = &self.value;
         let action = match (self.dimension.trim_start_matches(APPROVER_PREFIX), cause_of(&self.dimension).0) {
+            // A fall in traffic is too weak a reason for a rollback.
+            _ if self.reason == NO_TRAFFIC => "Nothing needs doing if these users have left as expected.".to_owned(),
+            _ if self.reason == "CLIENT_OUTDATED" => ROLL_BACK.to_owned(),
             (labels::GATEWAY, _) => {
                 format!("Take {value} out of the load balancer, and compare it with its peers in `kindred ctl status`.")
             }
@@ -123,7 +128,7 @@ impl Anomaly {
                 format!("Stop the upgrade, and compare the nodes that run {value} with the others.")
             }
             (labels::BACKEND, _) => format!("Stop the backend {value} or remove its key, unless this is intended."),
-            (_, Cause::Rollout) => "Check `kindred ctl rollout status`, and roll the policy back.".to_owned(),
+            (_, Cause::Rollout) => ROLL_BACK.to_owned(),
             (_, Cause::Region) => format!("Check the nodes and the network of {value} in `kindred ctl status`."),
             (_, Cause::Platform) if value != OPERATOR => {
                 format!("Try the app on {value}, and look for a recent update there.")
@@ -141,12 +146,15 @@ impl Anomaly {
             (GATEWAY_MISSING, _) => "Check that the gateway runs and can reach the nodes.",
             (REPEATED_LINK | "REPLACED_BY_LINK", _) => "Check that the app keeps its stored session between starts.",
             ("COMPANION_LIMIT_REACHED", _) => "Check the limit on companions, and what fills the accounts.",
+            ("CLIENT_OUTDATED", _) => "Check the linking policy's minimum app versions.",
             ("RATE_LIMITED", _) => "Check the rate limits, and that the gateways see each client's own address.",
             (NOT_SCANNED, _) => "Check that the code is drawn correctly, and that the phone app can read and send it.",
             (NO_TRAFFIC | REPORTED | "", _) => {
                 "Run `kindred probe`, and check the way from these users to the gateways."
             }
-            (reason, _) if is_server_error(reason) => "Check the shards' leaders and the nodes' load.",
+            (reason, _) if is_server_error(reason) => {
+                "Look for nodes that are down or overloaded in `kindred ctl status`."
+            }
             (_, Step::SignOut) => "`kindred ctl sign-outs` lists the affected accounts.",
             (_, Step::Answer) => "Check that the phone shows the request, and that its approval reaches the gateway.",
             (_, Step::HistoryStart) => "Check that the phone starts the handoff after a link.",

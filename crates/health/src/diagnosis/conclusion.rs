@@ -244,7 +244,8 @@ impl Conclusion {
                 &[Renew],
                 "The service works for similar devices, but refused this one's credentials. Renew them.",
             ),
-            ErrorKind::Proof | ErrorKind::State => (
+            // Without a stage it may be a login, which the device cannot repair.
+            ErrorKind::Proof | ErrorKind::State if stage != Stage::Unknown => (
                 Cause::LocalState,
                 &[],
                 "The service works for similar devices, but refused this one's key or code. Try again with a new code.",

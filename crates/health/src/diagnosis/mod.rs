@@ -99,6 +99,7 @@ fn steps(report: &Report, kind: ErrorKind) -> &'static [Step] {
         (Stage::Scan, _) => &[Scan, Open, Answer, Approve, Link],
         (Stage::Approve, _) => &[Approve, Answer, Link, Open, Scan],
         (Stage::Link, _) => &[Link, Approve, Answer, Open, Scan],
+        (Stage::Unknown, ErrorKind::Proof) => &[SignIn, Connect, Open, Scan, Approve],
         (Stage::Unknown, _) => &[Link, Open, Scan, Answer, Approve, SignIn, Connect, StayLinked],
     }
 }
@@ -119,7 +120,10 @@ fn attribute<'a>(
         for (index, window) in windows.iter().enumerate() {
             let found: Vec<_> =
                 window.models(selects).map(|model| Attribution::new(window, model, report, labels)).collect();
-            let has_ended = |it: &Attribution<'_>| matches!(it.finding, Finding::Fault { group, .. } if window.has_ended(it.model, &group, &windows[..index]));
+            let has_ended = |it: &Attribution<'_>| match it.finding {
+                Finding::Fault { group, .. } => window.has_ended(it.model, &group, &windows[..index]),
+                _ => false,
+            };
             let is_past = found.iter().any(has_ended);
             for next in found.into_iter().filter(|it| !has_ended(it)) {
                 let is_total = next.model.measure.kind == Kind::Lost && !is_past;

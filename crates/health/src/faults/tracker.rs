@@ -17,8 +17,10 @@ const ENDED_KEPT_MS: u64 = 1_000 * WINDOW_SECONDS_MAX as u64;
 
 /// Applies the `findings` of the present to the records.
 pub fn update(faults: &mut Vec<Fault>, findings: &[Finding], now_ms: u64) {
-    let mut findings: Vec<_> =
-        findings.iter().filter(|it| !faults.iter().any(|fault| is_echo(fault, it, now_ms) || is_aftermath(fault, &it.anomaly, now_ms))).collect();
+    let mut findings: Vec<_> = findings
+        .iter()
+        .filter(|it| !faults.iter().any(|fault| is_echo(fault, it, now_ms) || is_aftermath(fault, &it.anomaly, now_ms)))
+        .collect();
     findings.sort_by_key(|finding| Reverse((rank(&finding.anomaly), finding.anomaly.count)));
     for finding in &findings {
         let open = faults.iter().enumerate().filter(|(_, fault)| fault.is_open());
@@ -58,8 +60,12 @@ fn is_echo(fault: &Fault, finding: &Finding, now_ms: u64) -> bool {
 
 /// Whether scans have fallen only because the users of a fault no longer retry, or have left a bad release.
 fn is_aftermath(fault: &Fault, new: &Anomaly, now_ms: u64) -> bool {
-    let explains = |cause: &Anomaly| cause.directness() > 0 && !cause.is_of_scans() && (cause.has_same_party(new) || !new.is_named());
-    new.is_of_scans() && now_ms.abs_diff(fault.last_seen_ms) < AFTERMATH_MS && fault.symptoms.first().is_some_and(explains)
+    let explains = |cause: &Anomaly| {
+        cause.directness() > 0 && !cause.is_of_scans() && (cause.has_same_party(new) || !new.is_named())
+    };
+    new.is_of_scans()
+        && now_ms.abs_diff(fault.last_seen_ms) < AFTERMATH_MS
+        && fault.symptoms.first().is_some_and(explains)
 }
 
 /// How closely a finding belongs to a record, if it does.
@@ -97,7 +103,11 @@ fn new_record(finding: &Finding, now_ms: u64, number: usize) -> Fault {
 fn add_finding(fault: &mut Fault, finding: &Finding, now_ms: u64) {
     let Finding { anomaly, losses, differences, window_seconds } = finding;
     fault.last_seen_ms = now_ms;
-    fault.last_loss_ms = fault.last_loss_ms.max(if losses.last_ms == 0 { now_ms } else { losses.last_ms }).min(now_ms);
+    // A long window goes on showing a fault that is over, and the group's ordinary losses must not revive it.
+    if fault.state == FaultState::Active || *window_seconds <= fault.window_seconds.max(60) {
+        let last_ms = if losses.last_ms == 0 { now_ms } else { losses.last_ms };
+        fault.last_loss_ms = fault.last_loss_ms.max(last_ms).min(now_ms);
+    }
     fault.severity = fault.severity.max(anomaly.severity);
     fault.window_seconds = fault.window_seconds.min(*window_seconds);
     // Reports identify users by address and most losses by account, so adding both would count users twice.
@@ -124,10 +134,14 @@ fn add_symptom(symptoms: &mut Vec<Anomaly>, mut new: Anomaly) -> bool {
     let is_cause = symptoms.first().is_none_or(|cause| {
         let is_stale =
             new.last_seen_ms.abs_diff(cause.last_seen_ms) >= 15_000 && new.directness() >= cause.directness();
-        let factor = if new.is_named() { 1 } else { 2 };
+        let factor = if new.is_named() && !new.has_same_party(cause) { 1 } else { 2 };
         let is_better =
             rank(&new) > rank(cause) && (new.count >= cause.count / 2 || new.directness() > cause.directness());
-        is_better || (cause.is_same(&new) && new.count > cause.count) || (is_stale && new.count / factor > cause.count)
+        let is_worse = match cause.reason == new.reason {
+            true => new.count > cause.count,
+            false => new.count / 2 > cause.count && new.directness() >= cause.directness(),
+        };
+        is_better || (cause.is_same(&new) && is_worse) || (is_stale && new.count / factor > cause.count)
     });
     let mut at = symptoms.len();
     if let Some(index) = symptoms.iter().position(|known| known.is_same(&new)) {
@@ -138,7 +152,7 @@ fn add_symptom(symptoms: &mut Vec<Anomaly>, mut new: Anomaly) -> bool {
             first_seen_ms,
             last_seen_ms,
             severity,
-            ..if is_cause || new.count > known.count { new } else { known }
+            ..if is_cause || (index > 0 && new.count > known.count) { new } else { known }
         };
         at = index;
     }

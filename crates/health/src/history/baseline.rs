@@ -3,11 +3,14 @@
 use std::ops::Range;
 
 use super::{History, MINUTE_MS};
+use crate::faults::{Fault, Severity};
 use crate::merge::{add_session_count, merge};
 use crate::outcome::sum;
 use crate::snapshot::{Baseline, SessionCount, SessionEvent};
 
 const DAY_MS: u64 = 86_400_000;
+/// The part of a fault that never counts as usual. What lasts longer may be how a group always behaves.
+const FAULT_SKIPPED_MS: u64 = 60 * MINUTE_MS;
 const LAG_MS_MIN: u64 = 30_000;
 /// Every open app renews its token within this time.
 const RENEWAL_WINDOW_MS: u64 = 15 * MINUTE_MS;
@@ -23,9 +26,19 @@ impl History {
         let Some(first) = first.or_else(|| self.snapshots(node, 0..now_ms).next()) else { return Baseline::default() };
         let start_ms = first.taken_at_ms - 1_000 * u64::from(first.window_seconds);
         let end_ms = now_ms.saturating_sub(((now_ms - start_ms) / 2).clamp(LAG_MS_MIN, DAY_MS));
-        let counts = merge(self.snapshots(node, start_ms..end_ms).filter(|record| record.taken_at_ms <= end_ms));
+        let mut seconds = end_ms.saturating_sub(start_ms) / 1_000;
+        let records = self.snapshots(node, start_ms..end_ms).filter(|record| record.taken_at_ms <= end_ms);
+        let counts = merge(records.filter(|record| {
+            let is_fresh = |fault: &Fault| {
+                fault.severity > Severity::Notice
+                    && record.taken_at_ms.saturating_sub(fault.detected_ms) < FAULT_SKIPPED_MS
+            };
+            let is_skipped = record.faults.iter().any(is_fresh);
+            seconds = seconds.saturating_sub(if is_skipped { record.window_seconds.into() } else { 0 });
+            !is_skipped
+        }));
         Baseline {
-            seconds: end_ms.saturating_sub(start_ms) / 1_000,
+            seconds,
             segments: counts.approver_segments,
             sessions: counts.sessions,
             groups: counts.groups,

@@ -173,7 +173,11 @@ pub fn combine(parts: impl IntoIterator<Item = Snapshot>, period: &Range<u64>) -
     let ages = (0..(period.end - period.start).div_ceil(step_ms)).map(|step| seconds(step * step_ms));
     let series = ages.map(|age_seconds| Interval { age_seconds, ..Interval::default() }).collect();
     let nodes_reporting = fullest.keys().cloned().collect();
-    let merged = merge::merge(fullest.into_values().chain([Snapshot { series, ..Snapshot::default() }]));
+    let mut merged = merge::merge(fullest.into_values().chain([Snapshot { series, ..Snapshot::default() }]));
+    if !merged.counts_steps {
+        // A reader can derive them again.
+        merged.groups.clear();
+    }
     of_period(Snapshot { nodes_reporting, ..merged }, period)
 }
 

@@ -25,7 +25,8 @@ fn report(stage: Stage, error: &str) -> Report {
 #[test]
 fn each_outage_is_one_record_that_is_named_within_three_minutes_and_ends() {
     use Severity::{Critical, Outage, Warning};
-    let outages: [(Change, &str, &[Severity]); 10] = [
+    let outages: [(Change, &str, &[Severity]); 11] = [
+        (|it| it.lose_if(true, Step::Open, "CLIENT_OUTDATED"), "CLIENT_OUTDATED", &[Warning]),
         (CRAWL, "too slow to finish in time for companions with web 5.3", &[Critical]),
         (LOST_APPROVALS, "no approval in time for approvers with ios 8.1", &[Critical]),
         (BAD_GATEWAY, "the gateway gw-2, because a gateway refuses their page's origin", &[Warning]),
@@ -76,6 +77,32 @@ fn a_record_has_its_start_users_and_tickets_and_outlasts_a_pause() {
     assert_eq!(site.faults[0].state, FaultState::Recovering);
     site.run(60, retrying);
     assert_eq!((site.faults.len(), site.faults[0].state), (1, FaultState::Active));
+}
+
+#[test]
+fn a_fault_does_not_become_usual_and_ordinary_losses_do_not_revive_it() {
+    let mut site = Site::new(0);
+    site.run(600, LOST_APPROVALS);
+    assert!(site.history.baseline("a", site.now_ms).seconds <= 240);
+    let mut states = Vec::new();
+    for _ in 0..60 {
+        site.run(10, |_| {});
+        states.push(site.faults[0].state);
+    }
+    states.dedup();
+    assert_eq!(states, [FaultState::Active, FaultState::Recovering, FaultState::Ended]);
+}
+
+#[test]
+fn a_backend_that_signs_users_out_is_named_in_a_young_cluster() {
+    let mut site = Site::new(0);
+    let labels = Labels::from_iter([("platform", "operator"), ("backend", "billing"), ("signed_out_platform", "web")]);
+    for account in 0..25 {
+        let attempt = Attempt::new(&[sources::account(2 * account)], &[]);
+        site.recorder.record_step(site.now_ms, &labels, Step::SignOut, StepResult::Lost("ADMIN_REVOKED"), &attempt);
+        site.run(2, |_| {});
+    }
+    assert_eq!(site.causes(), ["Unusually many sessions are ended by the backend billing (ADMIN_REVOKED)"]);
 }
 
 #[test]

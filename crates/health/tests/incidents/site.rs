@@ -141,6 +141,7 @@ impl Site {
         }
         let windows = self.windows();
         faults::update(&mut self.faults, &find(&windows.each_ref()), self.now_ms);
+        self.faults.iter().filter(|it| it.is_open()).for_each(|it| self.recorder.record_fault(self.now_ms, it));
         self.messages.push(summarize_faults(&windows.each_ref(), &self.faults, 1).message);
         self.messages.dedup();
     }

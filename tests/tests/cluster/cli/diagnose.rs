@@ -41,12 +41,12 @@ fn the_documented_example_gives_the_documented_output() {
                     Do not sign out of any device.",
         "evidence": [
             {"dimension": "app_version", "value": "2.4.0", "attempts": 450, "failures": 181,
-             "other_attempts": 750, "other_failures": 14, "score": 67.2},
-            {"dimension": "region", "value": "eu", "attempts": 500, "failures": 162,
-             "other_attempts": 700, "other_failures": 33, "score": 0.0},
-            {"dimension": "platform", "value": "web", "attempts": 1000, "failures": 192,
-             "other_attempts": 200, "other_failures": 3, "score": 0.0},
-            {"dimension": "all", "value": "", "attempts": 1200, "failures": 195,
+             "other_attempts": 736, "other_failures": 0, "score": 85.2},
+            {"dimension": "region", "value": "eu", "attempts": 498, "failures": 160,
+             "other_attempts": 688, "other_failures": 21, "score": 0.0},
+            {"dimension": "platform", "value": "web", "attempts": 989, "failures": 181,
+             "other_attempts": 197, "other_failures": 0, "score": 0.0},
+            {"dimension": "all", "value": "", "attempts": 1186, "failures": 181,
              "other_attempts": 0, "other_failures": 0, "score": 0.0},
         ],
         "incidents": [],
@@ -82,11 +82,9 @@ async fn a_saved_snapshot_gives_the_same_diagnosis_as_the_cluster() {
     run_test(async {
         let (mut cluster, _, users) = start_with_users().await;
         let client = cluster.client(&[0]).unwrap();
-        for account in 0..10 {
+        for account in 0..30 {
             let mut phone = users.register(&client, &format!("user-{account}"), REGIONS[0]).await.unwrap();
-            for _ in 0..3 {
-                users.link(&mut phone, &client, &client).await.unwrap();
-            }
+            users.link(&mut phone, &client, &client).await.unwrap();
         }
         let device = Device { platform: "web".into(), app_version: "2\u{1b}[2J".into(), display_name: Vec::new() };
         let requester = Requester { device, location: "test".into() };

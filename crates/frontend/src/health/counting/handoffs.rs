@@ -48,6 +48,8 @@ struct Followed {
     is_counted: bool,
     /// Whether its user has been counted as lost. A late end is then no success.
     is_lost: bool,
+    /// Whether its projected duration has been counted, so that a slow group shows before its transfers end.
+    is_timed: bool,
 }
 
 #[derive(Default)]
@@ -128,7 +130,7 @@ impl Handoffs {
         if followed.is_none_or(|followed| !followed.is_lost) {
             let result = match observations[0] {
                 Observation::Failed(_, reason) | Observation::Declined(_, reason) => StepResult::Lost(reason),
-                _ => StepResult::Succeeded(Some(end.took_ms)),
+                _ => StepResult::Succeeded(followed.is_none_or(|it| !it.is_timed).then_some(end.took_ms)),
             };
             observations.push(Observation::Step(Step::History, result));
         }
@@ -140,7 +142,7 @@ impl Handoffs {
         let is_lost = earlier.is_some_and(|earlier| earlier.is_lost);
         let due_ms = self.counts.now_ms() + after_ms;
         let mut schedule = self.schedule.lock();
-        schedule.put(key(companion), Followed { shard, due_ms, progress: None, is_counted, is_lost });
+        schedule.put(key(companion), Followed { shard, due_ms, progress: None, is_counted, is_lost, is_timed: false });
         if let Ok(runtime) = tokio::runtime::Handle::try_current()
             && !std::mem::replace(&mut schedule.is_running, true)
         {
@@ -256,20 +258,24 @@ fn judge(answer: &HandoffsAnswer, session: SessionId, followed: &mut Followed) -
     let reason = handoff.stall(now_ms).map(|stall| stalled_by(stall.owner)).or(is_stuck.then_some(NO_PROGRESS));
     followed.is_counted = reason.is_some();
     let until_silent_ms = handoff.next_stall_ms(now_ms).map_or(u64::MAX, |at_ms| at_ms - now_ms);
-    let loss = reason.or(is_too_slow(handoff, now_ms).then_some(TOO_SLOW)).filter(|_| !followed.is_lost);
+    let projected_ms = projected_ms(handoff, now_ms);
+    let is_too_slow = projected_ms.is_some_and(|ms| ms > HISTORY_DEADLINE_MS.min(handoff.timeouts.total_ms));
+    let loss = reason.or(is_too_slow.then_some(TOO_SLOW)).filter(|_| !followed.is_lost);
     followed.is_lost |= loss.is_some();
-    let loss = loss.map(|reason| Observation::Step(Step::History, StepResult::Lost(reason)));
-    (Some(until_silent_ms.min(stall_ms / 4).min(PACE_KNOWN_MS)), reason.map(failed).into_iter().chain(loss).collect())
+    let took = projected_ms.filter(|_| !followed.is_lost && !followed.is_timed).map(StepResult::Took);
+    followed.is_timed |= took.is_some();
+    let step = loss.map(StepResult::Lost).or(took).map(|result| Observation::Step(Step::History, result));
+    (Some(until_silent_ms.min(stall_ms / 4).min(PACE_KNOWN_MS)), reason.map(failed).into_iter().chain(step).collect())
 }
 
-/// Whether an open handoff will miss its deadline at its pace so far, even if its next chunk arrives now.
-fn is_too_slow(handoff: &Handoff, now_ms: u64) -> bool {
+/// The duration of an open handoff at its pace so far, if its next chunk arrives now.
+fn projected_ms(handoff: &Handoff, now_ms: u64) -> Option<u64> {
     let total_ms = handoff.timeouts.total_ms;
     let elapsed_ms = now_ms.saturating_add(total_ms).saturating_sub(handoff.due_ms);
     let projected_ms =
         elapsed_ms.saturating_mul(handoff.manifest.chunks.into()) / (u64::from(handoff.chunks_acked) + 1);
     let known_ms = if handoff.chunks_acked == 0 { 2 * PACE_KNOWN_MS } else { PACE_KNOWN_MS };
-    elapsed_ms >= known_ms && projected_ms > HISTORY_DEADLINE_MS.min(total_ms)
+    (elapsed_ms >= known_ms).then_some(projected_ms)
 }
 
 fn key(companion: &Companion) -> Key {
