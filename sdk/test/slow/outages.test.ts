@@ -81,7 +81,7 @@ test('history is stuck on one platform', SLOW, async () => {
   const diagnose = () => stuck.companion.diagnose({ reason: 'TIMED_OUT' }, { stage: 'history' });
   const diagnosis = { cause: 'PLATFORM', subject: 'windows', device: 'companion', advice: ['KEEP_SESSION', 'WAIT'] };
   await expect.poll(diagnose, POLL).toMatchObject(diagnosis);
-  await expect.poll(() => site.text('status'), POLL).toMatch(/healthy, but users are affected.*stalled handoffs/s);
+  await expect.poll(() => site.text('status'), POLL).toMatch(/healthy, but users are affected.*on windows/s);
   expect((await site.ctl('account', stuck.account, 'pairings')).handoffs).toMatchObject([{ stalled: true }]);
   await expect
     .poll(async () => (await stuck.companion.signOutWarning())?.message, POLL)

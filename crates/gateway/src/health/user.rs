@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use http::HeaderMap;
-use http::header::ORIGIN;
+use http::header::{ORIGIN, USER_AGENT};
 use kindred_admission::AddressPrefix;
 use kindred_core::crypto::canonical::sha256;
 use kindred_health::sources;
@@ -34,6 +34,7 @@ impl User<'_> {
                 labels.push_as(prefix, APP_VERSION, &app.version);
             }
             // A preflight has none of the app's headers.
+            None if self.headers.get(USER_AGENT).is_some_and(|agent| agent == PROBE_PLATFORM) => return None,
             None if self.headers.contains_key(ORIGIN) => labels.push_as(prefix, PLATFORM, "web"),
             None => {}
         }
@@ -75,4 +76,16 @@ pub(crate) fn step_of(path: &str) -> Option<Step> {
         ("Handoff", _) => Step::History,
         _ => Step::Connect,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_preflight_of_the_probe_is_no_user() {
+        let headers = HeaderMap::from_iter([(USER_AGENT, http::HeaderValue::from_static(PROBE_PLATFORM))]);
+        let user = User { headers: &headers, address: [127, 0, 0, 1].into(), account: None };
+        assert_eq!(user.labels("gw", Step::Open), None);
+    }
 }

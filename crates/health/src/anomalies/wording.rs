@@ -119,6 +119,10 @@ impl Anomaly {
             (labels::GATEWAY, _) => {
                 format!("Take {value} out of the load balancer, and compare it with its peers in `kindred ctl status`.")
             }
+            // A stranger can claim any version.
+            (_, Cause::AppVersion) if refusal.is_some() || self.reason == REPORTED => {
+                format!("Try the release {value} yourself, and halt it if it fails.")
+            }
             (_, Cause::AppVersion) => {
                 format!("Halt or roll back the release {}.", format!("{} {value}", self.platform).trim())
             }

@@ -141,6 +141,11 @@ fn add_symptom(symptoms: &mut Vec<Anomaly>, mut new: Anomaly) -> bool {
             true => new.count > cause.count,
             false => new.count / 2 > cause.count && new.directness() >= cause.directness(),
         };
+        // One refusal at several steps is told by the step with the most users.
+        if cause.reason == new.reason && cause.step != new.step {
+            return new.count / 2 > cause.count
+                || (new.is_named() && !cause.is_named() && new.count >= cause.count / 2);
+        }
         is_better || (cause.is_same(&new) && is_worse) || (is_stale && new.count / factor > cause.count)
     });
     let mut at = symptoms.len();

@@ -184,10 +184,7 @@ impl Recorder {
 
     /// Adds what a gateway has just counted.
     pub fn record_groups(&mut self, now_ms: u64, mut groups: Vec<UserGroup>) {
-        for loss in groups.iter_mut().flat_map(|group| &mut group.steps).flat_map(|count| count.losses_mut()) {
-            loss.first_ms = now_ms;
-            loss.last_ms = now_ms;
-        }
+        date_losses(&mut groups, now_ms);
         self.windows.update(now_ms, 0, |slice| {
             groups.iter().for_each(|group| slice.anonymous_groups.insert(&group.labels, &group.steps));
         });
@@ -234,5 +231,12 @@ impl Recorder {
     pub fn take_changed_minutes(&mut self, now_ms: u64) -> Vec<u64> {
         self.count_due_answers(now_ms);
         self.windows.take_changed_minutes(now_ms)
+    }
+}
+
+fn date_losses(groups: &mut [UserGroup], at_ms: u64) {
+    for loss in groups.iter_mut().flat_map(|group| &mut group.steps).flat_map(|count| count.losses_mut()) {
+        loss.first_ms = at_ms;
+        loss.last_ms = at_ms;
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::SegmentKey;
+use super::{SegmentKey, date_losses};
 use crate::limits::{
     FOLLOWED_MAX, LONG_INTERVAL_SECONDS, SHORT_INTERVAL_SECONDS, SHORT_WINDOW_SECONDS_MAX, WINDOW_SECONDS_MAX,
 };
@@ -129,8 +129,10 @@ impl Windows {
         merge::add_segments(&mut segments, minute.finest_segments());
         let segments = segments.into_iter().map(|(key, counts)| (Arc::new(key), counts)).collect();
         let mut saved = Slice { segments, events: minute.clone(), ..Slice::default() };
-        saved.groups.add_groups(&minute.user_groups());
         let start_ms = minute.taken_at_ms.saturating_sub(1_000 * u64::from(LONG_INTERVAL_SECONDS));
+        let mut groups = minute.user_groups().into_owned();
+        date_losses(&mut groups, start_ms);
+        saved.groups.add_groups(&groups);
         // The seconds were not saved. The start of the minute keeps old counts out of the shortest windows.
         if start_ms <= now_ms {
             self.slices(start_ms).into_iter().for_each(|slice| slice.add(&saved));

@@ -106,6 +106,41 @@ fn a_backend_that_signs_users_out_is_named_in_a_young_cluster() {
 }
 
 #[test]
+fn a_fault_recovers_after_a_restart() {
+    let mut site = Site::new(0);
+    site.run(90, CRAWL);
+    site.users_per_second = 0;
+    site.recorder = Default::default();
+    site.history.snapshots("a", 0..u64::MAX).for_each(|minute| site.recorder.restore(site.now_ms, &minute));
+    site.run(90, |_| {});
+    assert_eq!((site.faults.len(), site.faults[0].state), (1, FaultState::Recovering));
+}
+
+#[test]
+fn a_refusal_is_told_by_its_largest_step_and_is_no_reason_for_a_rollback() {
+    let mut site = Site::new(0);
+    for number in 0..40 {
+        let (version, result) = if number < 12 {
+            ("9.9", StepResult::Lost("GATEWAY_ORIGIN"))
+        } else {
+            ("5.2", StepResult::Succeeded(None))
+        };
+        let attempt = Attempt::new(&[sources::address(2 * number)], &[]);
+        site.recorder.record_step(
+            site.now_ms,
+            &Labels::from_iter([("app_version", version)]),
+            Step::Connect,
+            result,
+            &attempt,
+        );
+    }
+    site.run(10, |_| {});
+    assert!(site.faults[0].next_step.contains("Try the release 9.9 yourself"), "{:?}", site.faults);
+    site.run(60, |it| it.lose_if(true, Step::Open, "GATEWAY_ORIGIN"));
+    assert_eq!((site.faults.len(), site.faults[0].step()), (1, Step::Open), "{:?}", site.causes());
+}
+
+#[test]
 fn several_faults_stay_apart_and_change_the_message_rarely() {
     let mut site = Site::new(0);
     site.users_per_second = 2;
