@@ -53,7 +53,7 @@ test('the console during a bad rollout', async ({ browser }) => {
   await ctl('rollout', 'start', plan);
   let accounts = 0;
   await eventually(async () => {
-    await linkDevices(`user-${++accounts}`, [BROWSER, BROWSER, DESKTOP_APP]);
+    await linkDevices(`user-${++accounts}`, [BROWSER, { ...BROWSER, name: 'Home laptop' }, DESKTOP_APP]);
     expect((await ctl('rollout', 'status')).rollouts[0].state).toBe('rolled_back');
   }, 120_000);
 

@@ -67,8 +67,10 @@ async function link(phone: Kindred, device: typeof LAPTOP) {
 /** Tries to link the devices to a new account. The policy may refuse them. */
 async function traffic(...devices: (typeof LAPTOP)[]): Promise<void> {
   const phone = await newPhone();
-  for (const device of devices) {
-    await link(phone, device).catch((error) => expect(error.reason).toBe('CLIENT_OUTDATED'));
+  for (const [index, device] of devices.entries()) {
+    // Devices with one name would count as repeated links.
+    const named = { ...device, name: `${device.name} ${index + 1}` };
+    await link(phone, named).catch((error) => expect(error.reason).toBe('CLIENT_OUTDATED'));
   }
   await phone.close();
 }

@@ -53,12 +53,12 @@ impl pb::gateways_server::Gateways for GatewaysService {
 
 fn checked_report(mut report: pb::GatewayReport) -> Result<pb::GatewayReport, Status> {
     if !(1..=LABEL_BYTES_MAX).contains(&report.name.len()) {
-        return Err(invalid("report.name").expecting(format!("1 to {LABEL_BYTES_MAX} bytes")).into());
+        return Err(invalid("name").expecting(format!("1 to {LABEL_BYTES_MAX} bytes")).into());
     }
     let entries = report.refusals.len().max(report.certificates.len()).max(report.settings.len());
     if entries > REPORT_ENTRIES_MAX || report.encoded_len() > REPORT_BYTES_MAX {
         let expected = format!("at most {REPORT_BYTES_MAX} bytes, and {REPORT_ENTRIES_MAX} entries in each list");
-        return Err(invalid("report").expecting(expected).into());
+        return Err(invalid("size").expecting(expected).into());
     }
     report.name = label(&report.name);
     let texts = [&mut report.release, &mut report.region]

@@ -847,8 +847,8 @@ pub const TABLE: &[Row] = &[
         method: "kindred.status.v1.Gateways/ReportGateway",
         shared: &[GATEWAY, CLUSTER_WIDE],
         own: &[
-            (C::Empty, Field("report.name")),
-            (C::Oversized, Field("report.name")),
+            (C::Empty, Field("name")),
+            (C::Oversized, Field("name")),
             (C::WrongLength, NotApplicable("it has no bytes fields")),
             (C::Deadline, NotApplicable("it queries no shard")),
             (C::UnknownEnum, Accepted("a step of a later release is left out")),
