@@ -264,11 +264,11 @@ fn appends_per_100_entries(network: Network, has_first_release: bool) -> u64 {
         write_continuously(&mut world, 8);
         let first = applied_index(&world, 1);
         appends.store(0, Ordering::Relaxed);
-        while applied_index(&world, 1) < first + 100 {
+        while applied_index(&world, 1) < first + 400 {
             world.step().unwrap();
         }
         assert_eq!(world.violations(), []);
-        appends.load(Ordering::Relaxed) / 2
+        appends.load(Ordering::Relaxed) / 2 / 4
     })
 }
 
