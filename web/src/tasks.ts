@@ -23,6 +23,9 @@ export function sleep(ms: number, signal?: AbortSignal): Promise<void> {
 /**
  * Runs `task` until it succeeds, in whichever tab holds the lock `name`. When that tab closes or freezes, the next one
  * runs the task, so it must be safe to repeat. Returns a function that stops it.
+ *
+ * A tab that stops without a `freeze` event keeps the lock. Put the session or ticket in `name`, so that such a tab
+ * cannot block the next one's work.
  */
 export function runExclusively(name: string, task: Task): () => void {
   const listening = new AbortController();

@@ -1,4 +1,4 @@
-import type { Page, Request } from 'playwright-core';
+import type { BrowserContext, Page, Request } from 'playwright-core';
 import { describe, expect } from 'vitest';
 import { capture, IS_FIREFOX, type NewProfile } from './support/browser';
 import { ctl } from './support/cluster';
@@ -22,6 +22,17 @@ async function leadingTab(page: Page): Promise<string | undefined> {
   return held.find(({ name }) => /^kindred\/leader\/[^/]+$/.test(name ?? ''))?.clientId;
 }
 
+const keyOffered = (profile: BrowserContext) =>
+  profile.waitForEvent('request', (request) => request.url().includes('/relay/offer-'));
+
+/** Keeps a new companion without history from finishing its link, until the returned function is called. */
+async function holdSkip(profile: BrowserContext): Promise<() => Promise<void>> {
+  let release: () => void;
+  const released = new Promise<void>((resolve) => (release = resolve));
+  await profile.route(/SkipHandoff$/, (route) => released.then(() => route.continue()));
+  return async () => release();
+}
+
 test('a tab that is busy for a few seconds keeps the lead', async ({ newProfile }) => {
   const profile = await newProfile();
   const [first, second] = [await ui.openCompanion(profile), await ui.openCompanion(profile)];
@@ -35,11 +46,25 @@ test('a tab that is busy for a few seconds keeps the lead', async ({ newProfile 
 
 test('a write commits in the task that begins it, so a freeze cannot leave it open', async ({ newProfile }) => {
   const companion = await ui.openCompanion(await newProfile());
-  const counts = await ui.countOpenWrites(companion);
+  const counts = await ui.countOpenTransactions(companion, 'kindred-companion');
   await ui.rename(companion, 'Laptop');
   const { writes, open } = await counts.jsonValue();
   expect(writes).toBeGreaterThan(0);
   expect(open).toBe(0);
+});
+
+test('the app reads and erases its history key without leaving a transaction open', async ({
+  newProfile,
+  sdkPhone,
+}) => {
+  const profile = await newProfile();
+  const releaseSkip = await holdSkip(profile);
+  const [companion] = await Promise.all([ui.openCompanion(profile), keyOffered(profile)]);
+  await sdkPhone.link(companion);
+  const counts = await ui.countOpenTransactions(companion, 'kindred-demo');
+  await releaseSkip();
+  await eventually(async () => expect((await counts.jsonValue()).writes).toBeGreaterThan(0));
+  expect((await counts.jsonValue()).open).toBe(0);
 });
 
 describe.concurrent('sessions', () => {
@@ -196,6 +221,27 @@ describe.concurrent('sessions', () => {
       await thaw();
       await sdkPhone.client.unlink(tablet);
       for (const tab of [leader, follower]) await ui.listsDevices(tab, ["Ann's phone", 'Laptop']);
+      expect(await storedSession(leader)).toBe(session);
+    },
+  );
+
+  test.skipIf(IS_FIREFOX)(
+    "a tab frozen while it finishes one session's history does not block the next session's",
+    { tags: 'slow' },
+    async ({ newProfile, sdkPhone }) => {
+      const profile = await newProfile();
+      const releaseSkip = await holdSkip(profile);
+      const [leader] = await Promise.all([ui.openCompanion(profile, 'Laptop'), keyOffered(profile)]);
+      const follower = await ui.openCompanion(profile);
+      const first = await sdkPhone.link(follower);
+      for (const tab of [leader, follower]) await ui.listsDevices(tab, ["Ann's phone", 'Laptop']);
+      const { running, thaw } = await ui.freezeFirstWriter([leader, follower], releaseSkip);
+      await sdkPhone.client.unlink(first);
+      await ui.button(running, 'Link this browser again').click();
+      const session = await sdkPhone.link(running);
+      await thaw();
+      await sdkPhone.addDevice('Tablet');
+      for (const tab of [leader, follower]) await ui.listsDevices(tab, ["Ann's phone", 'Laptop', 'Tablet']);
       expect(await storedSession(leader)).toBe(session);
     },
   );

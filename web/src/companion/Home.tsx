@@ -21,10 +21,10 @@ export function Home({ kindred, state, session }: { kindred: Kindred; state: Sta
   const outcome = inbox?.outcome;
   useEffect(
     () =>
-      runExclusively('receive', (signal) =>
+      runExclusively(`receive/${session.id}`, (signal) =>
         outcome ? finishHistory(kindred, outcome, signal) : receiveHistory(kindred, signal),
       ),
-    [kindred, outcome],
+    [kindred, session.id, outcome],
   );
 
   return (

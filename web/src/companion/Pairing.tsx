@@ -23,7 +23,7 @@ export function Pairing({ kindred, state: { pairing, failure } }: PageProps) {
   const { ticket, qr, method, step = 'opening' } = pairing ?? {};
   const needsInstructions = pairing ? STEPS[step] === 'Scan' : !failure;
   useEffect(() => {
-    if (ticket) return runExclusively('offer', (signal) => publishOffer(kindred, ticket, signal));
+    if (ticket) return runExclusively(`offer/${ticket}`, (signal) => publishOffer(kindred, ticket, signal));
   }, [kindred, ticket]);
 
   return (

@@ -77,10 +77,12 @@ export function skipHistory(session: string): Promise<void> {
 
 /** Tells Kindred if this device went on without history, and erases the key, which is no longer needed. */
 export async function finishHistory(kindred: Kindred, outcome: Inbox['outcome'], signal: AbortSignal): Promise<void> {
-  if (!(await storedOffer.get())) return;
+  const offer = await storedOffer.get();
+  if (!offer) return;
   if (outcome === 'skipped' || outcome === 'not-offered') await kindred.handoff.skip({ signal });
   await kindred.forgetEnvelope();
-  await storedOffer.clear();
+  // If this tab was frozen meanwhile, the key may belong to a later link.
+  if ((await storedOffer.get())?.ticket === offer.ticket) await storedOffer.clear();
 }
 
 export async function eraseHistory(): Promise<void> {

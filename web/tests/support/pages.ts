@@ -120,9 +120,9 @@ export async function watchSignedIn(page: Page): Promise<() => Promise<void>> {
   return async () => expect(await interruptions.jsonValue()).toEqual([]);
 }
 
-/** Counts the write transactions on the SDK's database that the page leaves open at the end of a task. */
-export function countOpenWrites(page: Page) {
-  return page.evaluateHandle(() => {
+/** Counts the writes to a database, and the transactions that the page leaves open at the end of a task. */
+export function countOpenTransactions(page: Page, database: string) {
+  return page.evaluateHandle((database) => {
     const counts = { writes: 0, open: 0 };
     const committed = new WeakSet<IDBTransaction>();
     const [{ transaction }, { commit }] = [IDBDatabase.prototype, IDBTransaction.prototype];
@@ -132,14 +132,14 @@ export function countOpenWrites(page: Page) {
     };
     IDBDatabase.prototype.transaction = function (stores, mode, options) {
       const begun = transaction.call(this, stores, mode, options);
-      if (mode === 'readwrite' && this.name === 'kindred-companion') {
-        counts.writes++;
+      if (this.name === database) {
+        if (mode === 'readwrite') counts.writes++;
         queueMicrotask(() => committed.has(begun) || counts.open++);
       }
       return begun;
     };
     return counts;
-  });
+  }, database);
 }
 
 /** Stops a Chromium tab's scripts, while it keeps its locks. Returns the function that lets it go on. */
