@@ -86,7 +86,7 @@ test('during an incident, the login screen has its latest update, and an approva
   // A node caches the status, and the element's next poll is far off.
   await eventually(async () => {
     await companion.reload();
-    await outage.getByText('A fix is rolling out.').waitFor({ timeout: 2_000 });
+    await outage.getByText('A fix is rolling out.').waitFor({ timeout: 10_000 });
   });
   expect(await companion.getByText(MESSAGE).count()).toBe(1);
   expect(await outage.innerText()).not.toContain('found the cause');

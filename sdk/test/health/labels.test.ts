@@ -59,8 +59,9 @@ test("both clients label their calls to the gateway, and none to the app's API",
   const phone = await newPhone(options);
   const small = await LinkClient.open({ ...options, storage: memoryStorage() });
   onTestFinished(() => small.close());
-  await phone.unlink((await link(phone, small)).id);
+  // A link waits only a second for the code that labels it. A diagnosis waits until it has loaded.
   await small.diagnose();
+  await phone.unlink((await link(phone, small)).id);
   expect([...seen]).toEqual(['node/5.3 os=tizen&ring=a%26b']);
   await phone.fetch(`${proxy.url}/api`);
   expect(seen).toContain('undefined undefined');
