@@ -3,7 +3,7 @@ import { readdirSync, readFileSync } from 'node:fs';
 import type { Page, Route } from 'playwright-core';
 import { expect, test } from 'vitest';
 import { FIRST_PASSWORD } from '../local/users.js';
-import { capture, startBrowser, startExample } from './support.js';
+import { capture, openIncident, startBrowser, startExample, temporaryDirectory } from './support.js';
 
 const ANN = 'auth0|64f1';
 const LAPTOP = '<img src=x> Ann’s & Bob’s';
@@ -109,8 +109,9 @@ test('an account lives through a logout, a new phone, a password change and its 
   await phone.getByText('There are no notices.').waitFor();
 });
 
-test('a reinstalled phone needs only the login if the cluster trusts it', async () => {
-  const [url, open] = await Promise.all([startExample('--recovery-wait', '0s'), startBrowser()]);
+test('a reinstalled phone needs only the login if the cluster trusts it, and is warned in an incident', async () => {
+  const data = temporaryDirectory();
+  const [url, open] = await Promise.all([startExample('--recovery-wait', '0s', '--data', data), startBrowser()]);
   const phone = await open(`${url}/phone`);
   // The token dates the login even for a client that does not ask for a fresh one.
   const withoutMaxAge = (route: Route) => route.continue({ url: route.request().url().replace('&max_age=0', '') });
@@ -126,6 +127,19 @@ test('a reinstalled phone needs only the login if the cluster trusts it', async 
   expect(second.id).not.toBe(first.id);
   await expect.poll(() => devices(phone)).toEqual(['Phone primary, this device']);
   await expect.poll(() => notices(phone)).toEqual(['New phone: Phone']);
+
+  openIncident(data);
+  await scan(await open(url), phone);
+  await phone.getByRole('alert').getByText('beware of fake codes').waitFor();
+  let warning = '';
+  phone.on('dialog', (dialog) => {
+    warning = dialog.message();
+    dialog.accept().catch(() => {});
+  });
+  // While a node's cached status lacks the incident, there is no warning and the cluster refuses the logout.
+  const logOut = () => button(phone, 'Log out').evaluateAll(([found]: HTMLElement[]) => found?.click());
+  await expect.poll(() => warning || logOut(), { interval: 500 }).toMatch(/may not be able to link.*Log out anyway/);
+  await button(phone, 'Log in').waitFor();
 });
 
 const button = (page: Page, name: string) => page.getByRole('button', { name });
@@ -150,13 +164,18 @@ async function enterCode(oldPhone: Page, code: string): Promise<void> {
   await press(oldPhone, 'Move to that phone');
 }
 
-async function link(computer: Page, phone: Page): Promise<void> {
+async function scan(computer: Page, phone: Page): Promise<void> {
   await computer.getByLabel('Device name').fill(LAPTOP);
   await press(computer, 'Show the QR code');
   await phone.getByLabel('Text of the QR code').fill(await computer.getByLabel('Paste this text').inputValue());
   await capture(computer, 'qr');
   await press(phone, 'Scan');
   await phone.getByText(`Link ${LAPTOP} from`).waitFor();
+}
+
+async function link(computer: Page, phone: Page): Promise<void> {
+  await scan(computer, phone);
+  expect(await phone.getByText('beware of fake codes').count()).toBe(0);
   await capture(phone, 'approve');
   await press(phone, 'Approve');
   await button(computer, 'Log out').waitFor();

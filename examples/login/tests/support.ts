@@ -1,8 +1,9 @@
 // Runs the example as a user does, and opens its pages in Chromium with one profile per device.
 
-import { spawn } from 'node:child_process';
+import { execFileSync, spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { existsSync } from 'node:fs';
+import { existsSync, mkdtempSync, readFileSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
 import { delimiter, join } from 'node:path';
 import { createInterface } from 'node:readline';
 import { chromium, type Page } from 'playwright-core';
@@ -35,6 +36,20 @@ export async function startExample(...args: string[]): Promise<string> {
     return url;
   }
   throw new Error('the example ended before it printed its URL');
+}
+
+export function temporaryDirectory(): string {
+  const directory = mkdtempSync(join(tmpdir(), 'kindred-example-'));
+  onTestFinished(() => rmSync(directory, { recursive: true }));
+  return directory;
+}
+
+/** `data` is the example's `--data` directory. */
+export function openIncident(data: string): void {
+  const config = readFileSync(join(data, 'amsterdam-0/kindred.toml'), 'utf8');
+  const [, address = ''] = /^gateway = "(.+)"$/m.exec(config) ?? [];
+  const args = ['ctl', '--address', address, '--tls', join(data, 'tls'), 'incident', 'open', '--message', 'Slow links'];
+  execFileSync(process.env.KINDRED_BIN ?? 'kindred', args, { timeout: WAIT_MS });
 }
 
 function findChromium(): string {
