@@ -53,7 +53,10 @@ pub fn merge(parts: impl IntoIterator<Item = Snapshot>) -> Snapshot {
         step_series.into_iter().rev().map(|(age_seconds, steps)| StepInterval { age_seconds, steps }).collect();
     // A segment has only latencies if the node that counted its tickets is missing.
     segments.retain(|_, counts| volume(counts) > 0);
-    with_segments(Snapshot { series: series.into_values().rev().collect(), ..merged }, segments)
+    let mut merged = with_segments(Snapshot { series: series.into_values().rev().collect(), ..merged }, segments);
+    // The node that has a gateway's losses may have none of the links.
+    merged.split_proxy();
+    merged
 }
 
 /// Adds up several nodes' baselines.

@@ -90,6 +90,15 @@ impl Snapshot {
         Self { taken_at_ms: now_ms, ..self }
     }
 
+    /// Counts the attempts from an address that has most of the links as those of different users.
+    pub(crate) fn split_proxy(&mut self) {
+        let links = crate::outcome::sum(self.finest_segments().iter().map(|segment| segment.linked));
+        if let Some(proxy) = crate::sources::proxy(links, &self.link_sources) {
+            let counts = self.groups.iter_mut().flat_map(|group| &mut group.steps);
+            counts.flat_map(|count| count.losses_mut()).for_each(|loss| loss.split_proxy(proxy));
+        }
+    }
+
     /// Successes and losses at each step, by every dimension.
     pub fn user_groups(&self) -> Cow<'_, [UserGroup]> {
         match self.counts_steps || !self.groups.is_empty() {
@@ -249,7 +258,9 @@ pub struct Anomaly {
     pub labels: Labels,
 }
 
-/// A deployment or a restart.
+const PAUSED: &str = "did not run for";
+
+/// A deployment, a restart or a pause.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -264,6 +275,19 @@ pub struct Marker {
 impl Marker {
     pub fn new(wall_ms: u64, subject: String, change: String) -> Self {
         Self { wall_ms, subject, change }
+    }
+
+    /// A node's process has resumed at `wall_ms`.
+    pub fn pause(wall_ms: u64, node: &str, seconds: u64) -> Self {
+        Self::new(wall_ms, format!("node {node}"), format!("{PAUSED} {seconds} s"))
+    }
+
+    pub(crate) fn is_pause(&self) -> bool {
+        self.change.starts_with(PAUSED)
+    }
+
+    pub(crate) fn node(&self) -> Option<&str> {
+        self.subject.strip_prefix("node ")
     }
 }
 

@@ -82,6 +82,11 @@ pub fn to_set_aside<'a>(events: impl Iterator<Item = &'a Sources>, links: u64, l
     suspects.max_by_key(|(_, count)| *count).map(|(source, _)| source)
 }
 
+/// The address that stands for most users, if there is one.
+pub(crate) fn proxy(links: u64, link_sources: &Sources) -> Option<u32> {
+    link_sources.0.keys().copied().find(|source| is_address(*source) && is_shared(*source, links, link_sources))
+}
+
 /// Whether a source has so many of the `links` that it stands for many users.
 pub(crate) fn is_shared(source: u32, links: u64, link_sources: &Sources) -> bool {
     link_sources.count(Some(source)) >= links.div_ceil(2).max(EXEMPT_LINKS_MIN)

@@ -86,6 +86,11 @@ impl Monitor {
         self.counts.record_marker(&Marker::new(self.counts.now_ms(), format!("node {}", self.node), change));
     }
 
+    /// Puts a time in which this node's process did not run on the timeline.
+    pub(crate) fn record_pause(&self, length: std::time::Duration) {
+        self.counts.record_marker(&Marker::pause(self.counts.now_ms(), &self.node, length.as_secs()));
+    }
+
     /// Keeps an operator's call in the health history, at the present time.
     pub(crate) fn record_action(&self, action: OperatorAction) {
         self.counts.record_action(action);

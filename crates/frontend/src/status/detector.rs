@@ -15,6 +15,9 @@ use crate::routing::ShardRouter;
 use crate::subsystems::Subsystems;
 
 const INTERVAL: Duration = Duration::from_secs(10);
+const PAUSE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A timer that is this late shows that the process has not run.
+const PAUSE_MIN: Duration = Duration::from_secs(3);
 /// The connected nodes that look, by the order of their names. Each one asks all the others.
 const DETECTORS: usize = 2;
 
@@ -31,6 +34,20 @@ impl Detector {
 
     pub(crate) async fn run(self) {
         self.monitor.record_start();
+        futures::future::join(self.watch_for_pauses(), self.detect()).await;
+    }
+
+    async fn watch_for_pauses(&self) {
+        loop {
+            let due = tokio::time::Instant::now() + PAUSE_CHECK_INTERVAL;
+            tokio::time::sleep_until(due).await;
+            if due.elapsed() >= PAUSE_MIN {
+                self.monitor.record_pause(due.elapsed());
+            }
+        }
+    }
+
+    async fn detect(&self) {
         let mut known = Arc::<Recent>::default();
         loop {
             export(&known);

@@ -19,8 +19,10 @@ use crate::GatewayName;
 const STREAK_GAP_MS: u64 = 20_000;
 /// Retryable refusals are losses once a streak has this many, and has outlasted [`RETRY_GRACE_MS`].
 const STREAK_MIN: u64 = 3;
-/// A session that opens this many watches within a minute, or renews as many tokens, does not stay connected.
+/// A session that opens this many watches within a minute does not stay connected.
 const REPEATS_MIN: u8 = 6;
+/// The same for renewals. A client whose tokens are refused replaces this many before it slows down.
+const RENEWALS_MIN: u8 = 3;
 /// Sessions whose watches and renewals are followed in one minute.
 const SESSIONS_MAX: usize = 65_536;
 
@@ -113,7 +115,7 @@ impl Counts {
 
     /// Follows a renewal, whose success the node has counted.
     pub(crate) fn renewal(&self, user: User<'_>, session: SessionId) {
-        if self.add_call(session, |calls| &mut calls.renewals) >= REPEATS_MIN {
+        if self.add_call(session, |calls| &mut calls.renewals) >= RENEWALS_MIN {
             self.record(user, Step::Connect, StepResult::Lost(GatewayRefusal::Renewals.name()));
         }
     }

@@ -48,6 +48,7 @@ pub(crate) const PLATFORM: Dimension = Dimension(5);
 pub(crate) const APPROVER_PLATFORM: Dimension = Dimension(6);
 /// Set only in a rollout's candidate.
 pub(crate) const CANDIDATE: Dimension = Dimension(7);
+pub(crate) const OS: Dimension = Dimension(13);
 
 impl Dimension {
     pub(crate) fn all() -> impl Iterator<Item = Self> {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::CELLS_MAX;
 use super::group::{
-    APPROVER_PLATFORM, APPROVER_VERSION, CANDIDATE, Dimension, Group, HOME_REGION, Name, Names, PLATFORM, POLICY,
+    APPROVER_PLATFORM, APPROVER_VERSION, CANDIDATE, Dimension, Group, HOME_REGION, Name, Names, OS, PLATFORM, POLICY,
     REGION, VERSION,
 };
 use super::measure::{Kind, Measure, SLOW};
@@ -34,7 +34,7 @@ const SUSPECTS: [(&[Dimension], f64); 16] = [
     (&[PLATFORM, APPROVER_PLATFORM], 9.1),
     (&[VERSION, APPROVER_VERSION], 9.2),
 ];
-/// The same for any one detail, and for a detail together with an app version.
+/// The same for any one detail, and for a detail together with an app version or a system.
 const DETAIL_PENALTIES: [f64; 2] = [6.7, 10.0];
 /// A group with fewer failures cannot outweigh its penalty.
 const SUSPECT_FAILURES_MIN: f64 = 1.5;
@@ -221,8 +221,9 @@ impl Sample {
         for detail in Dimension::all().filter(|it| it.is_detail()) {
             let [alone, paired] = DETAIL_PENALTIES.map(|penalty| penalty + 0.01 * detail.0 as f64);
             if self.add_suspects(&mut suspects, &[detail], alone) {
-                self.add_suspects(&mut suspects, &[VERSION, detail], paired);
-                self.add_suspects(&mut suspects, &[APPROVER_VERSION, detail], paired);
+                for other in [VERSION, APPROVER_VERSION, OS].into_iter().filter(|other| *other != detail) {
+                    self.add_suspects(&mut suspects, &[other, detail], paired);
+                }
             }
         }
         let is_old = |group: &Group| group.get(POLICY).is_some() && group.get(POLICY) == oldest_policy;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::merge::add;
-use crate::sources::{Sources, is_address, is_shared};
+use crate::sources::{Sources, is_shared};
 use crate::steps::Loss;
 
 /// An address with fewer users is an unlucky household.
@@ -14,17 +14,14 @@ const SET_ASIDE_USERS_MIN: f64 = 3.0;
 pub(crate) struct Weights {
     /// In how many of the losses each user appears. A retry may have another reason, gateway or node.
     appearances: BTreeMap<u32, u64>,
-    /// An address that has most of the links is a proxy, so its attempts are those of different users.
-    proxy: Option<u32>,
-    /// The other source with the most users, which is left out of the verdict.
+    /// The source with the most users, which is left out of the verdict.
     pub set_aside: Option<u32>,
 }
 
 impl Weights {
     pub(crate) fn new<'a>(losses: impl Iterator<Item = &'a Loss> + Clone, links: u64, link_sources: &Sources) -> Self {
         let is_shared = |source: u32| is_shared(source, links, link_sources);
-        let proxy = link_sources.0.keys().copied().find(|source| is_address(*source) && is_shared(*source));
-        let mut weights = Self { proxy, ..Self::default() };
+        let mut weights = Self::default();
         for user in losses.clone().flat_map(|loss| &loss.user_hashes.0) {
             add(weights.appearances.entry(*user).or_default(), 1);
         }
@@ -51,10 +48,7 @@ impl Weights {
 
     fn users(&self, loss: &Loss) -> f64 {
         let hashes = &loss.user_hashes.0;
-        let weight = |user: &u32| match self.proxy {
-            Some(proxy) if proxy == *user => loss.sources.count(self.proxy).max(1) as f64,
-            _ => 1.0 / self.appearances.get(user).copied().unwrap_or(1) as f64,
-        };
+        let weight = |user: &u32| 1.0 / self.appearances.get(user).copied().unwrap_or(1) as f64;
         let scale = loss.user_hashes.count() as f64 / hashes.len().max(1) as f64;
         (loss.other_users as f64 + scale * hashes.iter().map(weight).sum::<f64>()).min(loss.count as f64)
     }

@@ -2,11 +2,14 @@
 //!
 //! docs/design/health.md explains the method.
 
+mod circumstances;
 mod rates;
+mod scanners;
 pub(crate) mod sign_outs;
 mod traffic;
 mod wording;
 
+use self::circumstances::Circumstances;
 use crate::analysis::{ALL, Analysis};
 use crate::faults::{Difference, Severity};
 use crate::limits::SHORT_INTERVAL_SECONDS;
@@ -26,6 +29,7 @@ pub struct Finding {
     /// The sum of its losses. `first_ms` is the estimated start of the fault.
     pub(crate) losses: Loss,
     pub(crate) differences: Vec<Difference>,
+    pub(crate) circumstances: Circumstances,
     /// The shortest window that shows it.
     pub(crate) window_seconds: u32,
 }
@@ -63,7 +67,11 @@ pub fn find(windows: &[&Analysis]) -> Vec<Finding> {
         findings.extend(traffic::stopped_renewals(&window.snapshot));
         // Users who are refused a code or a scan are missing for a known reason.
         if !found.iter().chain(&findings).any(|it| matches!(it.anomaly.step, Step::SignIn | Step::Open | Step::Scan)) {
-            findings.extend(windows.get(index + 1).and_then(|longer| traffic::missing_scans(window, longer)));
+            let missing = windows.get(index + 1).and_then(|longer| traffic::missing_scans(window, longer));
+            // The scans of a release also stop when a broken one replaces it.
+            let is_of_release = missing.as_ref().is_some_and(|it| it.anomaly.dimension == labels::APPROVER_APP_VERSION);
+            let gain_min = if is_of_release { traffic::FALL_GAIN_MIN } else { GAIN_MIN };
+            findings.extend(scanners::idle_release(window, shorter, gain_min).or(missing));
         }
         for mut finding in findings {
             finding.window_seconds = window_seconds;
@@ -72,6 +80,9 @@ pub fn find(windows: &[&Analysis]) -> Vec<Finding> {
             finding.anomaly.last_seen_ms = window.snapshot.taken_at_ms;
             add(&mut found, finding);
         }
+    }
+    if let Some(longest) = windows.last() {
+        found.iter_mut().for_each(|finding| finding.circumstances = Circumstances::new(finding, &longest.snapshot));
     }
     found.sort_by_key(|finding| (finding.anomaly.outcome, std::cmp::Reverse(finding.anomaly.count)));
     found
@@ -122,6 +133,10 @@ impl Anomaly {
 
     pub(crate) fn is_named(&self) -> bool {
         self.dimension != ALL
+    }
+
+    pub(crate) fn is_of_missing_gateway(&self) -> bool {
+        self.reason == GATEWAY_MISSING
     }
 
     /// Whether it is about the number of scans.

@@ -63,17 +63,19 @@ fn wave(window: &Analysis, shorter: &[&Analysis], reason: &str) -> Option<Findin
     let highest = WAVE_FACTOR * expected + 1.0 + 2.0 * scale;
     let exceeds_past = count > highest && poisson_gain(count, highest) >= GAIN_MIN;
     let is_large = count >= UNFAMILIAR_SHARE * active.max(was_active) && snapshot.window_seconds >= 300;
-    let is_wave = count >= WAVE_MIN && ((has_past && exceeds_past) || (!past.is_established() && is_large));
+    let is_high = (has_past && exceeds_past) || (!past.is_established() && is_large);
     let has_ended = shorter.iter().map(|it| &it.snapshot).any(|recent| {
         let scale = activity(&recent.segments, &recent.sessions) / active.max(1.0);
         let now = sum(sign_outs(&recent.groups, reason).map(|(_, loss)| loss.users())) as f64;
         recent.window_seconds >= RECOVERY_SECONDS_MIN && has_subsided(now, scale * count, scale * expected.min(count))
     });
-    if !is_wave || has_ended {
+    if count < WAVE_MIN || has_ended || (!is_high && past.is_established()) {
         return None;
     }
+    // A short past may already have the wave. Then only siblings can show it.
+    let expected = if is_high { expected } else { 0.0 };
     let mut shares = BTreeMap::<(&str, &str), f64>::new();
-    let before = sign_outs(&past.groups, reason).chain(sign_outs(&past.label_totals, reason));
+    let before = sign_outs(&past.groups, reason).chain(sign_outs(&past.label_totals, reason)).filter(|_| is_high);
     let counted = now.clone().map(|(labels, loss)| (labels, weights.split(loss).0));
     for (labels, users) in counted.chain(before.map(|(labels, loss)| (labels, -usual(loss)))) {
         labels.iter().for_each(|label| *shares.entry(label).or_default() += users / (count - expected).max(1.0));
@@ -82,6 +84,9 @@ fn wave(window: &Analysis, shorter: &[&Analysis], reason: &str) -> Option<Findin
     let suspects =
         shares.into_iter().map(|(label, share)| (label, share.min(1.0), share_in_use(window, reason, label)));
     let suspects: Vec<_> = suspects.collect();
+    if !is_high && !suspects.iter().any(|suspect| stands_out(suspect, count, window.links() as f64)) {
+        return None;
+    }
     let culprit = culprit(&suspects, reason);
     let platform = culprit.filter(|(dimension, _)| dimension.ends_with(APP_VERSION)).and_then(|(dimension, value)| {
         let (labels, _) = now.clone().filter(|it| it.0.get(dimension) == Some(value)).max_by_key(|it| it.1.count)?;
@@ -98,6 +103,15 @@ fn wave(window: &Analysis, shorter: &[&Analysis], reason: &str) -> Option<Findin
         ..Anomaly::new(Step::SignOut, reason, Labels::from_iter(culprit))
     };
     Some(Finding { losses, differences: Difference::largest(suspects.into_iter()), ..anomaly.into() })
+}
+
+/// Whether the devices with a label end half as many sessions as they link, and far more than their siblings do. The
+/// users of different platforms have different habits, so they are no siblings.
+fn stands_out(&((dimension, _), share, in_use): &((&str, &str), f64, f64), sign_outs: f64, links: f64) -> bool {
+    let has_siblings = dimension == APP_VERSION || dimension.starts_with(labels::APP_LABEL_PREFIX);
+    let own = share * sign_outs;
+    let gain = poisson_gain(own, in_use * sign_outs) + poisson_gain(sign_outs - own, (1.0 - in_use) * sign_outs);
+    has_siblings && share > in_use && (WAVE_MIN..=2.0 * own).contains(&(in_use * links)) && gain >= GAIN_MIN
 }
 
 /// Whether the device that acts is usually the one that approved the link.

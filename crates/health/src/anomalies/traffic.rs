@@ -21,20 +21,24 @@ const SCANS_LEFT_MAX: f64 = 0.25;
 /// Traffic goes on if this share of it arrives.
 const STEADY_SHARE: f64 = 0.65;
 /// The log-likelihood with which all scans together must have fallen. Otherwise users have only changed groups.
-const FALL_GAIN_MIN: f64 = 3.0;
+pub(super) const FALL_GAIN_MIN: f64 = 3.0;
 /// The window for which renewals are expected.
 const RENEWAL_WINDOW_SECONDS: u32 = 900;
 
-/// A count in the recent window, and what the time before it predicts.
+/// A count in the recent window, and what was expected of it.
 #[derive(Clone, Copy, Default)]
-struct Level {
-    now: f64,
-    expected: f64,
+pub(super) struct Level {
+    pub now: f64,
+    pub expected: f64,
 }
 
 impl Level {
     fn is_steady(self) -> bool {
         self.now >= (STEADY_SHARE * self.expected).max(10.0)
+    }
+
+    pub(super) fn has_stopped(self, gain_min: f64) -> bool {
+        self.now <= SCANS_LEFT_MAX * self.expected && self.fall_gain() >= gain_min
     }
 
     fn fall_gain(self) -> f64 {
@@ -64,8 +68,7 @@ pub(super) fn missing_scans(recent: &Analysis, longer: &Analysis) -> Option<Find
             true => all_opens.is_steady() && all_opens.expected - all_opens.now < missing / 3.0 && others.is_steady(),
             false => own_opens.is_steady() && (group.rank() == 0 || other_codes.is_steady()),
         };
-        let has_stopped = own.now <= SCANS_LEFT_MAX * own.expected && own.fall_gain() >= GAIN_MIN;
-        (has_stopped && own.expected >= missing / 2.0 && (is_opening || others.is_steady()))
+        (own.has_stopped(GAIN_MIN) && own.expected >= missing / 2.0 && (is_opening || others.is_steady()))
             .then_some((group, own, is_opening))
     });
     let score = |(group, own, is_opening): &(&Group, Level, bool)| {
@@ -138,6 +141,6 @@ pub(super) fn stopped_renewals(snapshot: &Snapshot) -> Vec<Finding> {
     platforms.into_iter().filter_map(judge).collect()
 }
 
-fn shortfall(level: Level, anomaly: Anomaly) -> Finding {
+pub(super) fn shortfall(level: Level, anomaly: Anomaly) -> Finding {
     Anomaly { count: (level.expected - level.now) as u64, total: level.expected as u64, ..anomaly }.into()
 }

@@ -120,7 +120,7 @@ impl Anomaly {
                 format!("Take {value} out of the load balancer, and compare it with its peers in `kindred ctl status`.")
             }
             // A stranger can claim any version.
-            (_, Cause::AppVersion) if refusal.is_some() || self.reason == REPORTED => {
+            (_, Cause::AppVersion) if refusal.is_some() || [REPORTED, NOT_SCANNED].contains(&&*self.reason) => {
                 format!("Try the release {value} yourself, and halt it if it fails.")
             }
             (_, Cause::AppVersion) => {

@@ -88,6 +88,11 @@ impl Conclusion {
         Some(Self::new(cause, advice, message))
     }
 
+    pub fn strict_policy() -> Self {
+        let message = "Unusually many apps are refused as too old. If this one has no update, try again later.";
+        Self::new(Cause::Rollout, &[Update, Wait], message)
+    }
+
     /// The failure may pass, and no tombstone backs it, so the device must not start over.
     pub fn storage_of_linked_device() -> Self {
         Self::new(Cause::LocalState, &[], "This device cannot use its storage. Allow the app to store data.")

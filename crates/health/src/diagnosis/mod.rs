@@ -68,7 +68,12 @@ pub fn diagnose_client(windows: &[&Analysis], faults: &[Fault], report: &Report,
         .find_map(|index| sign_outs::find(windows[index], &windows[..index]).pop().map(|finding| finding.anomaly));
     let is_shared = windows.iter().any(|window| reports::is_shared(window, report));
     let trouble = Trouble { fault: fault.or_else(known), wave, is_shared, snapshot, incidents: &incidents };
-    let conclusion = conclude(report, kind, best.as_ref(), trouble);
+    let mut conclusion = conclude(report, kind, best.as_ref(), trouble);
+    // A minimum version opens a record only if hardly any version meets it.
+    let is_known = || known_fault(faults, steps, report, &labels).is_some_and(|it| it.reason == report.error);
+    if kind == ErrorKind::Outdated && conclusion.cause != Cause::Rollout && is_known() {
+        conclusion = Conclusion::strict_policy();
+    }
     let steps = conclusion.safe_steps(report, &labels);
     let Conclusion { cause, subject, device, advice, message, .. } = conclusion;
     let evidence = best.map(|best| best.evidence()).unwrap_or_default();

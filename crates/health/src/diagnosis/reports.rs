@@ -6,6 +6,8 @@ use crate::analysis::Analysis;
 use crate::analysis::group::{APPROVER_PLATFORM, PLATFORM};
 use crate::analysis::measure::{Kind, Measure};
 use crate::outcome::sum;
+use crate::recorder::common_platform;
+use crate::snapshot::Stage;
 use crate::steps::{Labels, Step, labels};
 
 /// Users, including the one who asks, whose reports put a local cause in doubt.
@@ -36,14 +38,19 @@ impl Report {
         self.labels().iter().filter(|(dimension, _)| is_of_app(dimension)).collect()
     }
 
+    /// The step at which the report is counted. Signing in has no stage, and a phone learns its home region from it.
+    pub fn counted_step(&self) -> Step {
+        match (self.stage, common_platform(self.platform.trim())) {
+            (Stage::Unknown, _) if !self.home_region.is_empty() => Step::Connect,
+            (Stage::Unknown, "ios" | "android") => Step::SignIn,
+            (stage, _) => Step::of_stage(stage),
+        }
+    }
+
     /// The name under which the report is counted. `None` for a refusal, which a server has counted already.
     pub fn counted_error(&self) -> Option<&'static str> {
         match ErrorKind::of(&self.error, &self.scope) {
-            ErrorKind::Network
-                if self.is_timeout() && self.stage == crate::snapshot::Stage::Scan && !self.is_by_approver() =>
-            {
-                None
-            }
+            ErrorKind::Network if self.is_timeout() && self.stage == Stage::Scan && !self.is_by_approver() => None,
             ErrorKind::Network if self.is_timeout() => Some("TIMEOUT"),
             ErrorKind::Network => Some("NETWORK"),
             ErrorKind::Storage => Some("STORAGE"),
@@ -68,7 +75,7 @@ impl Report {
 
 /// Whether several users of the client's platform have reported its error at its step.
 pub(super) fn is_shared(window: &Analysis, report: &Report) -> bool {
-    let measure = Measure { step: Step::of_stage(report.stage), kind: Kind::Reported };
+    let measure = Measure { step: report.counted_step(), kind: Kind::Reported };
     let own = if report.is_by_approver() { APPROVER_PLATFORM } else { PLATFORM };
     let group = window.names.key(&report.labels()).project(&[own]);
     let similar = window.losses(&measure, group).filter(|it| Some(it.reason.as_str()) == report.counted_error());

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use super::{Fault, FaultState};
+use super::{Fault, FaultState, Severity};
 use crate::anomalies::Finding;
 use crate::limits::{FAULT_QUIET_MS, OPEN_FAULTS_MAX, SYMPTOMS_MAX, WINDOW_SECONDS_MAX};
 use crate::snapshot::Anomaly;
@@ -61,7 +61,8 @@ fn is_echo(fault: &Fault, finding: &Finding, now_ms: u64) -> bool {
 /// Whether scans have fallen only because the users of a fault no longer retry, or have left a bad release.
 fn is_aftermath(fault: &Fault, new: &Anomaly, now_ms: u64) -> bool {
     let explains = |cause: &Anomaly| {
-        cause.directness() > 0 && !cause.is_of_scans() && (cause.has_same_party(new) || !new.is_named())
+        let has_losses = cause.directness() > 0 && !cause.is_of_scans() && !cause.is_of_missing_gateway();
+        has_losses && (cause.has_same_party(new) || !new.is_named())
     };
     new.is_of_scans()
         && now_ms.abs_diff(fault.last_seen_ms) < AFTERMATH_MS
@@ -101,7 +102,12 @@ fn new_record(finding: &Finding, now_ms: u64, number: usize) -> Fault {
 }
 
 fn add_finding(fault: &mut Fault, finding: &Finding, now_ms: u64) {
-    let Finding { anomaly, losses, differences, window_seconds } = finding;
+    let Finding { losses, differences, circumstances, window_seconds, .. } = finding;
+    let anomaly = &mut finding.anomaly.clone();
+    // The users of a missing gateway have not arrived at the others.
+    if anomaly.is_of_scans() && fault.symptoms.iter().any(Anomaly::is_of_missing_gateway) {
+        anomaly.severity = Severity::Warning;
+    }
     fault.last_seen_ms = now_ms;
     // A long window goes on showing a fault that is over, and the group's ordinary losses must not revive it.
     if fault.state == FaultState::Active || *window_seconds <= fault.window_seconds.max(60) {
@@ -110,22 +116,30 @@ fn add_finding(fault: &mut Fault, finding: &Finding, now_ms: u64) {
     }
     fault.severity = fault.severity.max(anomaly.severity);
     fault.window_seconds = fault.window_seconds.min(*window_seconds);
-    // Reports identify users by address and most losses by account, so adding both would count users twice.
-    if anomaly.directness() > 0 {
-        fault.user_hashes.add(&losses.user_hashes);
-    }
-    let users = if anomaly.total == 0 { losses.users() } else { anomaly.count };
-    fault.users = fault.users.max(fault.user_hashes.count()).max(users);
+    count_users(fault, finding);
     let is_cause =
         add_symptom(&mut fault.symptoms, Anomaly { first_seen_ms: now_ms, last_seen_ms: now_ms, ..anomaly.clone() });
     if is_cause {
-        fault.cause = anomaly.cause();
-        fault.next_step = anomaly.next_step();
+        fault.cause = circumstances.cause(anomaly);
+        fault.next_step = circumstances.next_step(anomaly);
         fault.differences.clone_from(differences);
     }
     if !losses.tickets.is_empty() && (is_cause || fault.tickets.is_empty()) {
         fault.tickets.clone_from(&losses.tickets);
     }
+}
+
+fn count_users(fault: &mut Fault, finding: &Finding) {
+    let Finding { anomaly, losses, circumstances, .. } = finding;
+    let known = fault.user_hashes.count();
+    fault.user_hashes.add(&losses.user_hashes);
+    let people = fault.user_hashes.people();
+    fault.users = if circumstances.restart_ms > fault.detected_ms {
+        // The history keeps only numbers, in which a user who retries counts once a minute.
+        fault.users.saturating_add(fault.user_hashes.count().saturating_sub(known))
+    } else {
+        fault.users.max(people).max(if anomaly.total == 0 { losses.users() } else { anomaly.count })
+    };
 }
 
 /// Keeps each symptom's worst figures. Returns whether `new` now gives the fault its cause.
@@ -179,7 +193,7 @@ fn advance(fault: &mut Fault, now_ms: u64) {
         fault.ended_ms = fault.last_loss_ms.min(now_ms);
         FaultState::Ended
     } else if now_ms.saturating_sub(fault.last_loss_ms)
-        >= RECOVERING_GAPS.saturating_mul(gap_ms).clamp(RECOVERING_MS, quiet_ms / 2)
+        >= RECOVERING_GAPS.saturating_mul(gap_ms).clamp(RECOVERING_MS, quiet_ms)
     {
         FaultState::Recovering
     } else {

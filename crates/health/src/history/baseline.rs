@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::{History, MINUTE_MS};
-use crate::faults::{Fault, Severity};
+use crate::faults::{Fault, START_ERROR_MS, Severity};
 use crate::merge::{add_session_count, merge};
 use crate::outcome::sum;
 use crate::snapshot::{Baseline, SessionCount, SessionEvent};
@@ -11,6 +11,8 @@ use crate::snapshot::{Baseline, SessionCount, SessionEvent};
 const DAY_MS: u64 = 86_400_000;
 /// The part of a fault that never counts as usual. What lasts longer may be how a group always behaves.
 const FAULT_SKIPPED_MS: u64 = 60 * MINUTE_MS;
+/// The longest time from the start of a fault to its record.
+const DETECTION_MS_MAX: u64 = 15 * MINUTE_MS;
 const LAG_MS_MIN: u64 = 30_000;
 /// Every open app renews its token within this time.
 const RENEWAL_WINDOW_MS: u64 = 15 * MINUTE_MS;
@@ -27,15 +29,21 @@ impl History {
         let start_ms = first.taken_at_ms - 1_000 * u64::from(first.window_seconds);
         let end_ms = now_ms.saturating_sub(((now_ms - start_ms) / 2).clamp(LAG_MS_MIN, DAY_MS));
         let mut seconds = end_ms.saturating_sub(start_ms) / 1_000;
-        let records = self.snapshots(node, start_ms..end_ms).filter(|record| record.taken_at_ms <= end_ms);
+        // A fault is recorded only after it has begun, and not while the node restarts. So the newest record is first.
+        let records = self.snapshots(node, start_ms..end_ms.saturating_add(DETECTION_MS_MAX)).rev();
+        let mut faulty_since_ms = u64::MAX;
         let counts = merge(records.filter(|record| {
-            let is_fresh = |fault: &Fault| {
+            let is_fresh = |fault: &&Fault| {
                 fault.severity > Severity::Notice
                     && record.taken_at_ms.saturating_sub(fault.detected_ms) < FAULT_SKIPPED_MS
             };
-            let is_skipped = record.faults.iter().any(is_fresh);
-            seconds = seconds.saturating_sub(if is_skipped { record.window_seconds.into() } else { 0 });
-            !is_skipped
+            let starts =
+                record.faults.iter().filter(is_fresh).map(|fault| fault.started_ms.saturating_add(START_ERROR_MS));
+            faulty_since_ms = starts.fold(faulty_since_ms, |since_ms, ms| since_ms.min(ms).min(record.taken_at_ms));
+            let is_old = record.taken_at_ms <= end_ms;
+            let is_faulty = record.taken_at_ms >= faulty_since_ms;
+            seconds = seconds.saturating_sub(if is_old && is_faulty { record.window_seconds.into() } else { 0 });
+            is_old && !is_faulty
         }));
         Baseline {
             seconds,

@@ -103,7 +103,11 @@ impl History {
     }
 
     /// The records of `node` that overlap `period`, oldest first.
-    pub fn snapshots<'a>(&'a self, node: &str, period: Range<u64>) -> impl Iterator<Item = Snapshot> + use<'a> {
+    pub fn snapshots<'a>(
+        &'a self,
+        node: &str,
+        period: Range<u64>,
+    ) -> impl DoubleEndedIterator<Item = Snapshot> + use<'a> {
         let decoded = self.within(node, period).filter_map(|(_, record)| pb::Snapshot::decode(&*record.bytes).ok());
         decoded.map(Snapshot::from)
     }
@@ -137,7 +141,7 @@ impl History {
         &'a self,
         node: &str,
         period: Range<u64>,
-    ) -> impl Iterator<Item = (&'a RecordId, &'a Record)> + use<'a> {
+    ) -> impl DoubleEndedIterator<Item = (&'a RecordId, &'a Record)> + use<'a> {
         let at = |start_ms| RecordId { node: node.to_owned(), start_ms, end_ms: 0 };
         let candidates =
             self.records.range(at(period.start.saturating_sub(QUARTER_MS))..at(period.end.max(period.start)));

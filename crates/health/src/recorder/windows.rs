@@ -1,5 +1,6 @@
 //! The last hour's counts, in intervals of two lengths.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -10,7 +11,8 @@ use crate::limits::{
 use crate::merge;
 use crate::outcome::sum;
 use crate::snapshot::{Interval, Segment, Snapshot};
-use crate::steps::{GroupTable, StepInterval, add_totals};
+use crate::sources::proxy;
+use crate::steps::{GroupTable, StepCount, StepInterval, add_totals};
 
 type LongRing = Ring<LONG_INTERVAL_SECONDS, WINDOW_SECONDS_MAX>;
 
@@ -68,14 +70,22 @@ impl<const INTERVAL_SECONDS: u32, const SPAN_SECONDS: u32> Ring<INTERVAL_SECONDS
     /// The interval that holds `at_ms`, and `older` intervals before it.
     fn snapshot(&self, at_ms: u64, older: u32) -> Snapshot {
         let mut total = Slice::default();
+        let slice = |age: u32| {
+            let number = Self::number(at_ms).checked_sub(age.into());
+            (age, number.and_then(|number| self.0.get(&number)).cloned().unwrap_or_default())
+        };
+        let slices: Vec<_> = (0..=older).rev().map(slice).collect();
+        slices.iter().for_each(|(_, slice)| total.add_funnel(slice));
+        let proxy = proxy(sum(total.segments.values().map(|counts| counts.linked)), &total.events.link_sources);
         let mut series = Vec::new();
-        for age in (0..=older).rev() {
-            let slice = Self::number(at_ms).checked_sub(age.into()).and_then(|number| self.0.get(&number));
-            let slice = slice.cloned().unwrap_or_default();
-            total.add_funnel(&slice);
+        for (age, slice) in slices {
             let mut steps = Vec::new();
             for (labels, counts) in slice.groups.iter().chain(slice.anonymous_groups.iter()) {
-                total.groups.add(labels, counts);
+                let mut counts = Cow::Borrowed(counts);
+                if let Some(proxy) = proxy {
+                    counts.to_mut().iter_mut().flat_map(StepCount::losses_mut).for_each(|it| it.split_proxy(proxy));
+                }
+                total.groups.add(labels, &counts);
                 add_totals(&mut steps, counts.iter().map(Into::into));
             }
             let age_seconds = age * INTERVAL_SECONDS;

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Labels, Step, Users};
 use crate::latency;
-use crate::limits::SAMPLE_TICKETS_MAX;
+use crate::limits::{SAMPLE_TICKETS_MAX, USER_HASHES_MAX};
 use crate::merge::add;
 use crate::outcome::sum;
 use crate::sources::{Sources, is_address};
@@ -145,7 +145,8 @@ impl Loss {
         self.sources.add(&other.sources);
         // The latest tickets are the most likely to belong to a fault, and to still exist.
         let at = if other.last_ms >= self.last_ms { 0 } else { self.tickets.len() };
-        self.tickets.splice(at..at, other.tickets.iter().cloned());
+        let new: Vec<_> = other.tickets.iter().filter(|ticket| !self.tickets.contains(ticket)).cloned().collect();
+        self.tickets.splice(at..at, new);
         self.tickets.truncate(SAMPLE_TICKETS_MAX);
         self.widen(other.first_ms, other.last_ms);
     }
@@ -153,6 +154,16 @@ impl Loss {
     fn widen(&mut self, first_ms: u64, last_ms: u64) {
         self.first_ms = [self.first_ms, first_ms].into_iter().filter(|ms| *ms > 0).min().unwrap_or_default();
         self.last_ms = self.last_ms.max(last_ms);
+    }
+
+    /// Counts each attempt from the address of a `proxy` as another user.
+    pub(crate) fn split_proxy(&mut self, proxy: u32) {
+        let hashes = &mut self.user_hashes.0;
+        // A full sketch would lose its estimate.
+        if let Some(at) = hashes.binary_search(&proxy).ok().filter(|_| hashes.len() < USER_HASHES_MAX) {
+            hashes.remove(at);
+            add(&mut self.other_users, self.sources.count(Some(proxy)).max(1));
+        }
     }
 
     /// Keeps only the numbers.

@@ -116,12 +116,19 @@ pub fn by_dimension(groups: &[UserGroup], dimensions: &[&str]) -> BTreeMap<Strin
 pub struct Success {
     /// An app need not use handoffs.
     expects_history: bool,
+    /// Users normally ask for their sign-outs, so only those during a wave are losses.
+    has_wave: bool,
 }
 
 impl Success {
     pub fn new(snapshot: &Snapshot) -> Self {
         let mut segments = snapshot.finest_segments().iter().chain(&snapshot.baseline.segments);
-        Self { expects_history: segments.any(|segment| segment.history_begun > 0 || segment.history_complete > 0) }
+        let since_ms = snapshot.taken_at_ms.saturating_sub(1_000 * u64::from(snapshot.window_seconds));
+        let faults = snapshot.faults.iter().filter(|fault| fault.last_loss_ms >= since_ms);
+        Self {
+            expects_history: segments.any(|segment| segment.history_begun > 0 || segment.history_complete > 0),
+            has_wave: faults.flat_map(|fault| &fault.symptoms).any(|symptom| symptom.step == Step::SignOut),
+        }
     }
 
     /// Whether a step is part of what this cluster's users come for.
@@ -132,7 +139,13 @@ impl Success {
     /// The share of users, from 0 to 1, who get through every step. It is the product of the steps' success rates,
     /// because a window holds only a part of many journeys. `None` if nobody attempted a step.
     pub fn share<T: Into<StepTotal>>(self, journey: Journey, steps: impl IntoIterator<Item = T>) -> Option<f64> {
-        let steps = steps.into_iter().map(Into::into).filter(|total| total.succeeded > 0 || total.lost > 0);
+        let as_loss = |total: StepTotal| match total.step {
+            Step::SignOut if self.has_wave => StepTotal { step: Step::Connect, ..total },
+            _ => total,
+        };
+        let mut sums = Vec::new();
+        add_totals(&mut sums, steps.into_iter().map(Into::into).map(as_loss));
+        let steps = sums.into_iter().filter(|total| total.succeeded > 0 || total.lost > 0);
         let steps = steps.filter(|total| journey.steps().contains(&total.step) && self.applies(total.step));
         steps.map(|total| total.succeeded as f64 / (total.succeeded as f64 + total.lost as f64)).reduce(|a, b| a * b)
     }

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::limits::USER_HASHES_MAX;
+use crate::sources::is_address;
 
 /// The lowest hashes of a set of users, in ascending order. This is a k-minimum-values sketch. Unlike HyperLogLog, it
 /// is exact for the few users who decide a verdict, and it shows whether two sets overlap.
@@ -30,6 +31,12 @@ impl Users {
     pub fn count(&self) -> u64 {
         let known = self.0.len() as u64;
         (known.saturating_sub(1) * u64::from(u32::MAX) / u64::from(self.threshold().max(1))).max(known)
+    }
+
+    /// Like [`Self::count`] across steps, where one user can be an address at first and an account later.
+    pub(crate) fn people(&self) -> u64 {
+        let addresses = self.0.iter().filter(|hash| is_address(**hash)).count();
+        self.count() * addresses.max(self.0.len() - addresses) as u64 / self.0.len().max(1) as u64
     }
 
     /// Whether most of these users are among the `others`.

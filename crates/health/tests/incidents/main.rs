@@ -4,6 +4,7 @@
 
 mod generator;
 mod outages;
+mod records;
 mod site;
 mod week;
 mod world;

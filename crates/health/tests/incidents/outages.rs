@@ -25,7 +25,7 @@ fn report(stage: Stage, error: &str) -> Report {
 #[test]
 fn each_outage_is_one_record_that_is_named_within_three_minutes_and_ends() {
     use Severity::{Critical, Outage, Warning};
-    let outages: [(Change, &str, &[Severity]); 11] = [
+    let outages: [(Change, &str, &[Severity]); 13] = [
         (|it| it.lose_if(true, Step::Open, "CLIENT_OUTDATED"), "CLIENT_OUTDATED", &[Warning]),
         (CRAWL, "too slow to finish in time for companions with web 5.3", &[Critical]),
         (LOST_APPROVALS, "no approval in time for approvers with ios 8.1", &[Critical]),
@@ -49,6 +49,21 @@ fn each_outage_is_one_record_that_is_named_within_three_minutes_and_ends() {
             &[Warning],
         ),
         (|it| it.scans = 0, "no longer scanned for users across the service", &[Warning]),
+        (
+            |it| {
+                if it.phone == "8.1" {
+                    it.phone = "8.2";
+                    it.scans = 0;
+                }
+            },
+            "no longer scanned for approvers with ios 8.2",
+            &[Warning],
+        ),
+        (
+            |it| it.lose_if(it.browser == "Chrome" && it.os == "Windows", Step::History, "COMPANION_FAILED"),
+            "with Chrome among companions on Windows",
+            &[Critical],
+        ),
     ];
     for (seed, (change, cause, severities)) in (0..).zip(outages) {
         let mut site = Site::new(seed);
@@ -110,8 +125,7 @@ fn a_fault_recovers_after_a_restart() {
     let mut site = Site::new(0);
     site.run(90, CRAWL);
     site.users_per_second = 0;
-    site.recorder = Default::default();
-    site.history.snapshots("a", 0..u64::MAX).for_each(|minute| site.recorder.restore(site.now_ms, &minute));
+    site.restart();
     site.run(90, |_| {});
     assert_eq!((site.faults.len(), site.faults[0].state), (1, FaultState::Recovering));
 }
@@ -153,10 +167,11 @@ fn several_faults_stay_apart_and_change_the_message_rarely() {
 
 #[test]
 fn ordinary_events_open_no_record() {
-    let events: [(&str, Change); 6] = [
+    let events: [(&str, Change); 7] = [
         ("unscanned codes", |it| it.opens = 30),
         ("a quiet night", |it| [it.opens, it.scans] = [u32::from(it.luck < 0.03); 2]),
         ("a new release", |it| it.version = "5.4"),
+        ("a new release of the phone app", |it| it.phone = if it.phone == "8.1" { "8.2" } else { it.phone }),
         ("a drained gateway", |it| it.gateway = "gw-1"),
         ("retries", |it| {
             it.scans = if it.luck < 0.02 { 20 } else { 1 };

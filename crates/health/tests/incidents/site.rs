@@ -7,7 +7,7 @@ use kindred_health::faults::{self, Fault};
 use kindred_health::history::History;
 use kindred_health::limits::RECENT_WINDOWS;
 use kindred_health::recorder::{Observation, Recorder, SegmentKey};
-use kindred_health::snapshot::{Cohort, Snapshot};
+use kindred_health::snapshot::{Cohort, Marker, Snapshot};
 use kindred_health::sources;
 use kindred_health::steps::{Attempt, Labels, NO_ANSWER, Step, StepResult};
 use kindred_health::summary::summarize_faults;
@@ -21,6 +21,7 @@ pub struct User {
     pub version: &'static str,
     pub phone: &'static str,
     pub browser: &'static str,
+    pub os: &'static str,
     pub gateway: &'static str,
     pub tenant: String,
     pub address: u64,
@@ -30,6 +31,7 @@ pub struct User {
     pub twist: Option<(Step, StepResult)>,
     pub opens: u32,
     pub scans: u32,
+    pub signs_out: bool,
 }
 
 impl User {
@@ -54,11 +56,16 @@ pub struct Site {
 impl Site {
     /// A site that has been healthy for two minutes.
     pub fn new(seed: u64) -> Self {
+        Self::with_habit(seed, |_| {})
+    }
+
+    /// A site whose users have behaved in some way for two minutes.
+    pub fn with_habit(seed: u64, habit: impl Fn(&mut User)) -> Self {
         let rng = StdRng::seed_from_u64(crate::seed() << 16 | seed);
         let (recorder, history, faults, messages) = Default::default();
         let mut site =
             Self { rng, now_ms: 1_800_000_000_000, users_per_second: 1, recorder, history, faults, messages };
-        site.run(120, |_| {});
+        site.run(120, habit);
         site.messages.drain(..site.messages.len() - 1);
         site
     }
@@ -90,7 +97,12 @@ impl Site {
             twist: None,
             opens: 1,
             scans: 1,
+            signs_out: false,
+            os: "macOS",
         };
+        if user.address.is_multiple_of(2) {
+            user.os = "Windows";
+        }
         user.lose_if(rng.random_bool(0.12), Step::Answer, NO_ANSWER);
         user.lose_if(rng.random_bool(0.02), Step::Approve, "TICKET_DENIED");
         user
@@ -99,12 +111,25 @@ impl Site {
     fn visit(&mut self, user: &User) {
         let now_ms = self.now_ms;
         let key = SegmentKey::new("eu", ("web", user.version), 0, Cohort::None);
-        let labels =
-            Labels::from_iter([("browser", user.browser), ("gateway", user.gateway), ("label.tenant", &user.tenant)]);
+        let labels = Labels::from_iter([
+            ("browser", user.browser),
+            ("os", user.os),
+            ("gateway", user.gateway),
+            ("label.tenant", &user.tenant),
+        ]);
         let details = [labels.as_str(), ""];
         let sources = [sources::address(user.address), sources::account(self.rng.random())];
         let result = |step| user.twist.filter(|it| it.0 == step).map_or(StepResult::Succeeded(Some(200)), |it| it.1);
         let has_failed = |step| !matches!(result(step), StepResult::Succeeded(_));
+        let attempt = Attempt::new(&sources, &[]);
+        let app = |platform, version| Labels::from_iter([("app_version", version), ("platform", platform)]);
+        if user.opens > 0 {
+            self.recorder.record_step(now_ms, &app("ios", user.phone), Step::Connect, result(Step::Connect), &attempt);
+        }
+        if user.signs_out {
+            let result = StepResult::Lost("SELF_LOGOUT");
+            self.recorder.record_step(now_ms, &app("web", user.version), Step::SignOut, result, &attempt);
+        }
         for _ in 0..user.opens {
             let opened = [Observation::Step(Step::Open, result(Step::Open))];
             self.recorder.record_pairing(now_ms, 0, &key, &opened, &Attempt::new(&sources[..1], &[]), details);
@@ -127,7 +152,15 @@ impl Site {
         }
     }
 
-    fn windows(&self) -> [Analysis; 4] {
+    /// Forgets all that is not in the history.
+    pub fn restart(&mut self) {
+        self.recorder = Recorder::default();
+        self.history.snapshots("a", 0..u64::MAX).for_each(|minute| self.recorder.restore(self.now_ms, &minute));
+        self.recorder.record_marker(self.now_ms, &Marker::new(self.now_ms, "node a".into(), "started".into()));
+        self.faults = self.recorder.windows().snapshot(self.now_ms, 900).faults;
+    }
+
+    pub fn windows(&self) -> [Analysis; 4] {
         let baseline = self.history.baseline("a", self.now_ms);
         RECENT_WINDOWS.map(|seconds| {
             let counts = self.recorder.windows().snapshot(self.now_ms, seconds);

@@ -41,6 +41,8 @@ pub(crate) struct Counts {
     counted: Mutex<RecentKeys>,
     /// The scans that this node has counted, until after their deadlines.
     own_scans: Mutex<RecentKeys>,
+    /// The sessions that have renewed a token here within [`REPEAT_MS`].
+    renewed: Mutex<RecentKeys>,
     /// When each run of retryable errors outside a pairing began.
     retries: Mutex<LatestValues<u64, u64>>,
 }
@@ -56,6 +58,7 @@ impl Counts {
             trials: Mutex::default(),
             retries: Mutex::default(),
             counted: Mutex::new(RecentKeys::new(REPEAT_MS)),
+            renewed: Mutex::new(RecentKeys::new(REPEAT_MS)),
             own_scans: Mutex::new(RecentKeys::new(2 * CODE_TICKET_TTL_MS)),
         }
     }
@@ -125,6 +128,10 @@ impl Counts {
     /// Returns false for a repeat within [`REPEAT_MS`].
     pub(in crate::health) fn is_first_lately(&self, key: u64) -> bool {
         self.counted.lock().insert(self.now_ms(), key)
+    }
+
+    pub(super) fn is_first_renewal(&self, session: u64) -> bool {
+        self.renewed.lock().insert(self.now_ms(), session)
     }
 
     pub(in crate::health) fn add_own_scan(&self, ticket: TicketId, ttl_ms: u64) {

@@ -84,6 +84,8 @@ impl SessionCall {
             return;
         };
         let result = match failure {
+            // A device that renews again and again would otherwise outweigh its own loss.
+            None if step == Step::Connect && !counts.is_first_renewal(self.session) => return,
             None => StepResult::Succeeded(Some(counts.now_ms().saturating_sub(self.started_ms))),
             // Steps of the protocol, and the end of a session, which is counted where it commits.
             Some(Failure {
@@ -151,7 +153,7 @@ pub(crate) fn count_report(monitor: &Monitor, metadata: &MetadataMap, report: &R
     if let Some((error, address)) = report.counted_error().zip(Caller::new(metadata, details).address) {
         let mut labels = report.counted_labels();
         labels.append(details.as_str());
-        monitor.counts.count_step(&labels, Step::of_stage(report.stage), StepResult::Reported(error), &[address]);
+        monitor.counts.count_step(&labels, report.counted_step(), StepResult::Reported(error), &[address]);
     }
 }
 

@@ -1,0 +1,93 @@
+//! What else was happening when a fault began. Comparing groups cannot find a cause that affects them all.
+
+use std::collections::BTreeSet;
+
+use super::Finding;
+use crate::analysis::measure::{REPORTED, SLOW};
+use crate::diagnosis::is_server_error;
+use crate::faults::START_ERROR_MS;
+use crate::snapshot::{Anomaly, Snapshot};
+use crate::steps::GatewayRefusal;
+
+/// A change can precede the first loss that it causes by this much.
+const LEAD_MS: u64 = 45_000;
+/// A node counts as pausing for this long after a pause.
+const PAUSING_MS: u64 = 120_000;
+const NODES_NAMED_MAX: usize = 3;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Circumstances {
+    sick_nodes: Option<SickNodes>,
+    /// The last deployment or operator's action before the start, as a clause.
+    change: Option<String>,
+    /// The last start of a node. Its counts from before then no longer tell users from retries.
+    pub restart_ms: u64,
+}
+
+#[derive(Clone, Debug)]
+struct SickNodes {
+    clause: String,
+    advice: &'static str,
+}
+
+impl Circumstances {
+    /// `snapshot` is the longest window.
+    pub(super) fn new(finding: &Finding, snapshot: &Snapshot) -> Self {
+        let reason = finding.anomaly.reason.as_str();
+        let is_of_nodes = (is_server_error(reason) && reason != "RATE_LIMITED")
+            || reason == GatewayRefusal::NoNode.name()
+            || ([SLOW, REPORTED].contains(&reason) && !finding.anomaly.is_named());
+        let starts = snapshot.markers.iter().filter(|marker| marker.node().is_some() && !marker.is_pause());
+        Self {
+            sick_nodes: sick_nodes(snapshot).filter(|_| is_of_nodes),
+            change: change_before(finding.losses.first_ms, snapshot),
+            restart_ms: starts.map(|marker| marker.wall_ms).max().unwrap_or_default(),
+        }
+    }
+
+    pub(crate) fn cause(&self, anomaly: &Anomaly) -> String {
+        match &self.sick_nodes {
+            Some(nodes) => format!("{}, while {}", anomaly.cause(), nodes.clause),
+            None => anomaly.cause(),
+        }
+    }
+
+    pub(crate) fn next_step(&self, anomaly: &Anomaly) -> String {
+        let advice = self.sick_nodes.as_ref().map_or_else(|| anomaly.next_step(), |nodes| nodes.advice.to_owned());
+        match &self.change {
+            Some(change) => format!("{advice} Just before the fault, {change}."),
+            None => advice,
+        }
+    }
+}
+
+fn sick_nodes(snapshot: &Snapshot) -> Option<SickNodes> {
+    let recent = snapshot.markers.iter().filter(|marker| snapshot.taken_at_ms.abs_diff(marker.wall_ms) < PAUSING_MS);
+    let pausing: BTreeSet<_> = recent.filter(|marker| marker.is_pause()).filter_map(|marker| marker.node()).collect();
+    let (nodes, state, advice): (Vec<_>, _, _) = match pausing.is_empty() {
+        false => (pausing.into_iter().collect(), "pausing", "Check the host for swapping, CPU limits and suspension."),
+        true => (
+            snapshot.nodes_missing.iter().map(String::as_str).collect(),
+            "not answering",
+            "Start or reconnect the nodes that `kindred ctl status` shows as down.",
+        ),
+    };
+    let clause = match &nodes[..] {
+        [] => return None,
+        [node] => format!("the node {node} is {state}"),
+        _ if nodes.len() > NODES_NAMED_MAX => format!("{} nodes are {state}", nodes.len()),
+        [others @ .., last] => format!("the nodes {} and {last} are {state}", others.join(", ")),
+    };
+    Some(SickNodes { clause, advice })
+}
+
+fn change_before(start_ms: u64, snapshot: &Snapshot) -> Option<String> {
+    let period = start_ms.saturating_sub(LEAD_MS)..start_ms.saturating_add(START_ERROR_MS);
+    let markers = snapshot.markers.iter().filter(|it| period.contains(&it.wall_ms) && !it.is_pause());
+    let markers = markers.map(|it| (it.wall_ms, format!("the {} {}", it.subject, it.change)));
+    let actions = snapshot.operator_actions.iter().filter(|it| period.contains(&it.wall_ms) && it.outcome == "OK");
+    let actions = actions.map(|it| {
+        (it.wall_ms, format!("the operator {} called {}", it.operator, it.method.rsplit('/').next().unwrap_or("")))
+    });
+    markers.chain(actions).max().map(|(_, clause)| clause)
+}
