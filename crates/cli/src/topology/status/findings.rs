@@ -9,6 +9,7 @@ use kindred_health::snapshot::{Anomaly, Snapshot};
 use kindred_wire::pb::admin::v1::{NodeStanding, NodeState, ShardStanding, Survival};
 
 use super::Level::{Degraded, Healthy, Unhealthy};
+use super::gateways::Gateway;
 use super::{FORMING, Facts, Finding, Level, Linking, USERS_AFFECTED, is_caught_up};
 use crate::output::timestamp;
 use crate::topology::balance::{Balance, assigned, copying_to};
@@ -292,9 +293,11 @@ fn linking_notices(linking: &Linking) -> Vec<Finding> {
     incident.into_iter().chain(halted).collect()
 }
 
-/// The open faults, worst first, and any [`unrecorded_anomalies`].
-pub(super) fn users(snapshot: &Snapshot) -> Vec<Finding> {
-    let faults = open_worst_first(&snapshot.faults).into_iter().map(fault);
+/// The open faults, worst first, and any [`unrecorded_anomalies`]. Omits what the findings about `gateways` say.
+pub(super) fn users(snapshot: &Snapshot, gateways: &[Gateway]) -> Vec<Finding> {
+    let is_listed = |symptom: &Anomaly| gateways.iter().any(|gateway| gateway.has_finding_for(symptom));
+    let is_repeat = |it: &Fault| !it.symptoms.is_empty() && it.symptoms.iter().all(is_listed);
+    let faults = open_worst_first(&snapshot.faults).into_iter().filter(|it| !is_repeat(it)).map(fault);
     unrecorded_anomalies(snapshot).map(anomaly).chain(faults).collect()
 }
 
