@@ -11,6 +11,7 @@ use kindred_core::model::Account;
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::convert::bundle::{bundle, decode_cursor};
 use kindred_wire::convert::raw;
+use kindred_wire::labels::PROBE_PLATFORM;
 use kindred_wire::pb::admin::v1 as pb;
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::Consistency;
@@ -80,7 +81,7 @@ impl Export {
     async fn next(&mut self) -> Result<pb::ExportAccountsReply, Failure> {
         while let Some((shard, home)) = self.shards.get(self.index).copied() {
             let query = Query::Export(self.after.clone());
-            let page = match self.router.query(shard, query, Consistency::Linearizable).await?.answer {
+            let mut page = match self.router.query(shard, query, Consistency::Linearizable).await?.answer {
                 Answer::Export(page) => page,
                 _ => return Err(unexpected()),
             };
@@ -89,6 +90,11 @@ impl Export {
             }
             for bundle in &page.bundles {
                 self.require_current(&bundle.account).await?;
+            }
+            for account in std::mem::take(&mut page.too_large) {
+                if !self.belongs_to_probe(&account).await? {
+                    page.too_large.push(account);
+                }
             }
             self.includes_deleted &= page.deleted.is_some();
             if let Some(last) = page.last.clone() {
@@ -117,6 +123,16 @@ impl Export {
             Err(failure) if failure.reason != Reason::AccountNotFound => Err(failure),
             _ => Err(invalid("after")
                 .with("why", format!("account {} has changed in the middle of its move; start a new export", copy.id))),
+        }
+    }
+
+    /// A probe's account outgrows a bundle within a day. An export is complete without it, because the probe registers
+    /// it again.
+    async fn belongs_to_probe(&self, id: &AccountId) -> Result<bool, Failure> {
+        match self.accounts.read(id, "").await {
+            Ok((_, account, _)) => Ok(account.primary().is_some_and(|it| it.device.platform == PROBE_PLATFORM)),
+            Err(failure) if failure.reason == Reason::AccountNotFound => Ok(false),
+            Err(failure) => Err(failure),
         }
     }
 

@@ -2,8 +2,12 @@
 
 use crate::support::{Cluster, FailAt, verdict};
 use kindred_client::{Client, View};
+use kindred_core::id::AccountId;
+use kindred_core::limits::BUNDLE_RECORDS_MAX;
+use kindred_core::model::Device;
 use kindred_wire::convert::bundle::import_request_id;
 use kindred_wire::convert::raw;
+use kindred_wire::labels::PROBE_PLATFORM;
 use kindred_wire::pb::admin::v1 as pb;
 use kindred_wire::pb::admin::v1::import_result::Result as ItemResult;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
@@ -201,6 +205,21 @@ async fn cursor_in_shard_without_accounts_skips_none() {
     let malformed = pb::Cursor { map_epoch: 0, shard: 100, account: raw(&[1; 65]) };
     let refused = client.export_accounts(Some(malformed)).next().await.unwrap_err();
     assert_eq!(refused.reason(), Some(Reason::InvalidRequest));
+}
+
+#[tokio::test]
+async fn oversized_account_is_reported_unless_it_is_a_probes() {
+    let cluster = Cluster::start().await;
+    let client = cluster.client(&["north"]);
+    for (name, platform) in [("ann", "android"), ("tester", PROBE_PLATFORM)] {
+        let account = AccountId::new(name.as_bytes()).unwrap();
+        let info = Device { platform: platform.into(), ..Default::default() };
+        client.register(&cluster.device(), &account, &info, "east", cluster.request()).await.unwrap();
+        cluster.groups.add_stubs(&account, BUNDLE_RECORDS_MAX + 1);
+    }
+    let pages = export_pages(&client, None).await;
+    assert_eq!(Vec::from_iter(pages.iter().flat_map(|page| &page.too_large).map(|id| id.to_vec())), [b"ann"]);
+    assert!(accounts(pages).is_empty());
 }
 
 async fn import_deleted(client: &Client, account: &pb::AccountBundle) -> ItemResult {

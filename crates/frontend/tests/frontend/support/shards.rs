@@ -20,7 +20,7 @@ use kindred_core::disaster_recovery::incarnation;
 use kindred_core::id::{AccountId, ClusterId, RegionIndex, RegionKeyId, RequestId, SessionId, ShardId, TicketId};
 use kindred_core::limits::EVENT_RETENTION_MS_DEFAULT;
 use kindred_core::migration::account::{MoveStep, StepTarget, pending_steps};
-use kindred_core::model::Stub;
+use kindred_core::model::{EndReason, Stub};
 use kindred_core::state_machine::apply::apply;
 use kindred_core::state_machine::authenticate::{AuthenticationContext, authenticate};
 use kindred_core::state_machine::command::{Command, Entry, Invocation, Principal, Submission};
@@ -338,6 +338,17 @@ impl Groups {
 
     pub fn propose_as_leader(&self, shard: ShardId, command: Command) -> CommitResult {
         self.propose(shard, 0, vec![cluster_invocation(command)]).remove(0)
+    }
+
+    /// Gives the account the stubs of `count` sessions that ended long ago.
+    pub fn add_stubs(&self, account: &AccountId, count: usize) {
+        let shard = self.home_shard(account);
+        let writes = (2..).take(count).map(|seq: u64| {
+            let session = SessionId(u128::from(seq).to_be_bytes());
+            let stub = Stub { session, seq, reason: EndReason::SelfLogout, log_index: 1, status_index: 0 };
+            (Key::Stub(account.clone(), session), Some(Record::Stub(stub)))
+        });
+        self.groups.lock().get_mut(&shard).unwrap().memory.write(&Vec::from_iter(writes));
     }
 
     /// Reduces a tombstone to a stub, as happens after 90 days.
