@@ -142,8 +142,7 @@ impl OAuthClient {
             return Err(problem(format!("the token endpoint answered {status} with {error}")));
         };
         let jwt = parse_jwt(token, "the token endpoint's access_token")?;
-        let reuse_seconds = (reply["expires_in"].as_u64().unwrap_or(0) / 2).min(LOGIN_REUSE_SECONDS_MAX);
-        *self.cached.lock() = Some((jwt.clone(), Instant::now() + Duration::from_secs(reuse_seconds)));
+        *self.cached.lock() = Some((jwt.clone(), Instant::now() + reuse_time(&reply["expires_in"])));
         Ok(jwt)
     }
 
@@ -163,6 +162,12 @@ impl OAuthClient {
     }
 }
 
+/// Azure AD v1 sends `expires_in` as a string.
+fn reuse_time(expires_in: &Value) -> Duration {
+    let seconds = expires_in.as_u64().or_else(|| expires_in.as_str()?.parse().ok());
+    Duration::from_secs((seconds.unwrap_or(0) / 2).min(LOGIN_REUSE_SECONDS_MAX))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -178,6 +183,12 @@ mod tests {
             }
         }
         assert_eq!(parse_jwt("\u{feff}\"a.b.c\"\r\n", "it").unwrap(), "a.b.c");
+    }
+
+    #[test]
+    fn a_lifetime_is_a_number_or_a_string() {
+        let lifetimes: [Value; 5] = [600.into(), "600".into(), "soon".into(), Value::Null, u64::MAX.into()];
+        assert_eq!(lifetimes.map(|it| reuse_time(&it).as_secs()), [300, 300, 0, 0, LOGIN_REUSE_SECONDS_MAX]);
     }
 
     #[tokio::test]
