@@ -5,7 +5,7 @@ pub(crate) mod page;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use axum::response::{IntoResponse as _, Response};
+use axum::response::{IntoResponse as _, Redirect, Response};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use http::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE};
@@ -24,6 +24,7 @@ use crate::{Config, State};
 
 pub(crate) const PATH: &str = "/status";
 const PAGE_PATH: &str = "/status.html";
+const PAGE_ALIAS: &str = "/status/";
 /// A status page needs its answer most when nodes hang.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -47,7 +48,7 @@ enum Answer {
 pub(crate) fn is_served(path: &str, config: &Config) -> bool {
     match path {
         PATH => methods::find(GET_SUMMARY.path, &config.methods).is_some(),
-        PAGE_PATH => config.has_status_page,
+        PAGE_PATH | PAGE_ALIAS => config.has_status_page,
         _ => false,
     }
 }
@@ -55,6 +56,10 @@ pub(crate) fn is_served(path: &str, config: &Config) -> bool {
 pub(crate) async fn respond(state: &State, request: &Parts, client: IpAddr) -> Response {
     if request.method != Method::GET && request.method != Method::HEAD {
         return (StatusCode::METHOD_NOT_ALLOWED, [(ALLOW, "GET, HEAD")], "use GET\n").into_response();
+    }
+    if request.uri.path() == PAGE_ALIAS {
+        // A relative location keeps the path prefix that a proxy has removed.
+        return Redirect::temporary(&format!("..{PAGE_PATH}")).into_response();
     }
     if request.uri.path() == PAGE_PATH {
         return state.status_page.respond(&state.env, Summary::fetch(&state.cluster, client)).await;

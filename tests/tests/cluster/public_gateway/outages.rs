@@ -62,6 +62,8 @@ async fn the_status_is_public_and_stays_true_when_the_cluster_is_gone() {
         assert!(head.contains("content-type: application/json") && head.contains("cache-control: no-store"), "{head}");
         let (head, _) = send_request(&gateway.address, "POST /status", "").await.unwrap();
         assert!(head.starts_with("HTTP/1.1 405"), "{head}");
+        let (head, _) = send_request(&gateway.address, "GET /status/", "").await.unwrap();
+        assert!(head.starts_with("HTTP/1.1 307") && head.contains("location: ../status.html"), "{head}");
         let narrowed = site.gateway("--open-registration --allow-method Pairing").await;
         assert_eq!(get(&narrowed.address, "/status").await.unwrap().0, 404);
         assert_eq!(get(&narrowed.address, "/status.html").await.unwrap().0, 404);
