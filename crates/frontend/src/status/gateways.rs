@@ -75,7 +75,7 @@ fn checked_report(mut report: pb::GatewayReport) -> Result<pb::GatewayReport, St
 fn checked_group(mut group: pb::UserGroup) -> Option<UserGroup> {
     group.steps.retain(|count| count.step() != pb::Step::Unspecified);
     for count in &mut group.steps {
-        count.durations.clear();
+        count.durations.truncate(kindred_health::latency::BUCKETS);
         count.reports.clear();
         count.losses.retain(|loss| GatewayRefusal::from_name(&loss.reason).is_some());
         for loss in &mut count.losses {

@@ -4,7 +4,7 @@ use kindred_cli::launcher::Signal;
 use kindred_tests::http::send_request;
 use kindred_tests::run_test;
 use kindred_wire::metrics::{LISTENER_EXPIRING, LISTENER_EXPIRY};
-use kindred_wire::pb::status::v1::Snapshot;
+use kindred_wire::pb::status::v1::{Snapshot, Step};
 use kindred_wire::token::Audience;
 use serde_json::Value;
 
@@ -59,7 +59,7 @@ async fn refusals_labels_and_restarts_reach_health() {
         let browser = gateway.browser().with("kindred-app", "ios/8").with("kindred-labels", "os=iOS&BAD=1");
         let browser = browser.with("kindred-gateway", "other");
         browser.bearer("garbled").list(&phone).await.unwrap_err();
-        for _ in 0..12 {
+        for _ in 0..5 {
             browser.client().renew_token(&phone, Audience::Edge, || 0, site.users.request_id()).await.unwrap();
         }
         gateway.signal(Signal::TERM);
@@ -78,13 +78,30 @@ async fn refusals_labels_and_restarts_reach_health() {
             "Scan GATEWAY_ORIGIN 1 approver_platform=web approver_gateway=edge",
         ];
         assert_eq!(losses(&snapshot), expected);
-        // The node counts the renewals that succeed, with the labels that the gateway forwards.
+        // The node counts the renewals of one session once, with the labels that the gateway forwards.
         let mut forwarded =
             snapshot.groups.iter().filter(|it| it.labels.contains("gateway=edge") && it.labels.contains("os=iOS"));
-        assert!(forwarded.any(|group| group.steps.iter().any(|count| count.succeeded > 0)), "{snapshot:?}");
+        assert!(forwarded.any(|group| group.steps.iter().any(|count| count.succeeded == 1)), "{snapshot:?}");
         let markers = snapshot.markers.iter().filter(|marker| marker.subject == "gateway edge");
         let changes: Vec<_> = markers.map(|marker| marker.change.as_str()).collect();
         assert_eq!(changes[1..], ["stopped", &format!("{}, and changed its --trusted-proxy", changes[0])]);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_call_is_timed_by_the_gateway_and_the_node_but_counted_once() {
+    run_test(async {
+        let site = Site::start().await;
+        let mut gateway = site.gateway("--open-registration").await;
+        site.users.register(&gateway.browser().client(), "ann", "").await.unwrap();
+        gateway.signal(Signal::TERM);
+        wait_for("the exit", async || gateway.process.0.try_wait().unwrap().ok_or_else(String::new)).await;
+        wait_states(&site, &["stopped"]).await;
+        let groups = site.operator.health(300).await.unwrap().groups;
+        let sign_ins = || groups.iter().flat_map(|group| &group.steps).filter(|count| count.step() == Step::SignIn);
+        assert_eq!(sign_ins().map(|count| count.succeeded).sum::<u64>(), 1, "{groups:?}");
+        assert_eq!(sign_ins().flat_map(|count| &count.durations).sum::<u64>(), 2, "{groups:?}");
     })
     .await;
 }
@@ -110,6 +127,24 @@ async fn a_differing_gateway_and_its_expired_certificate_are_notices() {
         assert_eq!(status["gateways"][0]["differences"][0], "--require-dpop");
         assert_eq!(status["gateways"][0]["certificates"][0]["purpose"], "cluster");
         assert_eq!(status["nodes"][0]["clock_offset_ms"], 0);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_node_puts_its_own_pause_on_the_timeline() {
+    run_test(async {
+        let site = Site::start().await;
+        site.register("ann").await;
+        site.node.freeze();
+        tokio::time::sleep(std::time::Duration::from_millis(4_500)).await;
+        site.node.signal(Signal::CONT).unwrap();
+        wait_for("the marker", async || {
+            let markers = site.operator.health(300).await.map_err(|error| error.to_string())?.markers;
+            let pause = markers.iter().find(|marker| marker.change.starts_with("did not run for"));
+            pause.map(drop).ok_or_else(|| format!("{markers:?}"))
+        })
+        .await;
     })
     .await;
 }
