@@ -107,7 +107,7 @@ impl ClusterHealth {
             let snapshots = join_all(RECENT_WINDOWS.map(|window_seconds| health.snapshot(window_seconds)));
             let others = join3(health.baseline(), health.faults(), health.missing_gateways());
             let (snapshots, (baseline, faults, missing)) = join(snapshots, others).await;
-            off_worker(|| health.analyse(snapshots, &baseline, faults, &missing))
+            off_worker(|| health.analyse(snapshots, &baseline, faults, missing))
         })
     }
 
@@ -117,7 +117,7 @@ impl ClusterHealth {
         snapshots: Vec<Snapshot>,
         baseline: &Baseline,
         mut faults: Vec<Fault>,
-        missing_gateways: &[String],
+        missing_gateways: Vec<Finding>,
     ) -> Recent {
         let now_ms = snapshots.first().map_or(0, |snapshot| snapshot.taken_at_ms);
         // After a restart of all nodes, only the history has the records.
@@ -126,7 +126,7 @@ impl ClusterHealth {
         let windows: Vec<_> = windows.collect();
         let mut findings = anomalies::find(&Vec::from_iter(&windows));
         let anomalies = findings.iter().map(|finding| finding.anomaly.clone()).collect();
-        findings.extend(missing_gateways.iter().map(|name| Finding::missing_gateway(name)));
+        findings.extend(missing_gateways);
         faults::update(&mut faults, &findings, now_ms);
         self.monitor.faults.lock().clone_from(&faults);
         Recent { windows, anomalies, faults }

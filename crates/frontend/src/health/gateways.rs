@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use kindred_core::env::Env;
+use kindred_health::anomalies::Finding;
 use kindred_health::steps::UserGroup;
 use kindred_wire::gateways::{REPORT_INTERVAL_MS, clock_offset_ms};
 use kindred_wire::pb::status::v1::{GatewayReport, GatewayState, ListGatewaysReply};
@@ -30,10 +31,18 @@ pub(crate) struct Gateways {
 }
 
 impl ClusterHealth {
-    /// The names of the gateways that fell silent without a clean stop, and that no other has replaced.
-    pub(crate) async fn missing_gateways(&self) -> Vec<String> {
-        let all = self.monitor.gateways.list().await.gateways.into_iter();
-        all.filter(|it| it.state() == GatewayState::Missing).filter_map(|it| Some(it.report?.name)).collect()
+    /// The gateways that fell silent without a clean stop, and that no other has replaced.
+    pub(crate) async fn missing_gateways(&self) -> Vec<Finding> {
+        let gateways = &self.monitor.gateways;
+        let missing = gateways.list().await.gateways.into_iter().filter(|it| it.state() == GatewayState::Missing);
+        let finding = |report: GatewayReport| {
+            let own = report.certificates.iter().find(|certificate| certificate.purpose == "cluster");
+            match own.is_some_and(|certificate| certificate.expires_ms <= gateways.env.clock.wall_ms()) {
+                true => Finding::expired_gateway(&report.name),
+                false => Finding::missing_gateway(&report.name),
+            }
+        };
+        missing.filter_map(|standing| standing.report).map(finding).collect()
     }
 }
 

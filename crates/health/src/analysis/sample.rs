@@ -215,7 +215,10 @@ impl Sample {
     /// Every group that a fault may affect. The oldest policy is not a change, so it is none of them.
     pub(crate) fn suspects(&self, oldest_policy: Option<Name>) -> Vec<Suspect> {
         let mut suspects = Vec::new();
-        for (dimensions, penalty) in SUSPECTS {
+        // Gateways count without a region, so the only region would otherwise stand for what the nodes have counted.
+        let regions = || self.cells.iter().filter_map(|cell| cell.key.get(REGION));
+        let has_regions = regions().min() != regions().max();
+        for (dimensions, penalty) in SUSPECTS.into_iter().filter(|(it, _)| has_regions || !it.contains(&REGION)) {
             self.add_suspects(&mut suspects, dimensions, penalty);
         }
         for detail in Dimension::all().filter(|it| it.is_detail()) {

@@ -5,27 +5,29 @@ use std::collections::BTreeSet;
 use super::Finding;
 use crate::analysis::measure::{REPORTED, SLOW};
 use crate::diagnosis::is_server_error;
-use crate::faults::START_ERROR_MS;
 use crate::snapshot::{Anomaly, Snapshot};
 use crate::steps::GatewayRefusal;
 
 /// A change can precede the first loss that it causes by this much.
 const LEAD_MS: u64 = 45_000;
+/// The estimated start of a fault can be this much too early.
+const START_ERROR_MS: u64 = 15_000;
 /// A node counts as pausing for this long after a pause.
 const PAUSING_MS: u64 = 120_000;
 const NODES_NAMED_MAX: usize = 3;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Circumstances {
-    sick_nodes: Option<SickNodes>,
+    trouble: Option<Trouble>,
     /// The last deployment or operator's action before the start, as a clause.
     change: Option<String>,
     /// The last start of a node. Its counts from before then no longer tell users from retries.
     pub restart_ms: u64,
 }
 
+/// What is wrong with a server.
 #[derive(Clone, Debug)]
-struct SickNodes {
+struct Trouble {
     clause: String,
     advice: &'static str,
 }
@@ -39,21 +41,27 @@ impl Circumstances {
             || ([SLOW, REPORTED].contains(&reason) && !finding.anomaly.is_named());
         let starts = snapshot.markers.iter().filter(|marker| marker.node().is_some() && !marker.is_pause());
         Self {
-            sick_nodes: sick_nodes(snapshot).filter(|_| is_of_nodes),
+            trouble: sick_nodes(snapshot).filter(|_| is_of_nodes),
             change: change_before(finding.losses.first_ms, snapshot),
             restart_ms: starts.map(|marker| marker.wall_ms).max().unwrap_or_default(),
         }
     }
 
+    pub(super) fn expired_certificate() -> Self {
+        let clause = "its certificate for the nodes has expired".to_owned();
+        let advice = "Renew that certificate, and take the gateway out of the load balancer until then.";
+        Self { trouble: Some(Trouble { clause, advice }), ..Self::default() }
+    }
+
     pub(crate) fn cause(&self, anomaly: &Anomaly) -> String {
-        match &self.sick_nodes {
-            Some(nodes) => format!("{}, while {}", anomaly.cause(), nodes.clause),
+        match &self.trouble {
+            Some(trouble) => format!("{}, while {}", anomaly.cause(), trouble.clause),
             None => anomaly.cause(),
         }
     }
 
     pub(crate) fn next_step(&self, anomaly: &Anomaly) -> String {
-        let advice = self.sick_nodes.as_ref().map_or_else(|| anomaly.next_step(), |nodes| nodes.advice.to_owned());
+        let advice = self.trouble.as_ref().map_or_else(|| anomaly.next_step(), |it| it.advice.to_owned());
         match &self.change {
             Some(change) => format!("{advice} Just before the fault, {change}."),
             None => advice,
@@ -61,7 +69,7 @@ impl Circumstances {
     }
 }
 
-fn sick_nodes(snapshot: &Snapshot) -> Option<SickNodes> {
+fn sick_nodes(snapshot: &Snapshot) -> Option<Trouble> {
     let recent = snapshot.markers.iter().filter(|marker| snapshot.taken_at_ms.abs_diff(marker.wall_ms) < PAUSING_MS);
     let pausing: BTreeSet<_> = recent.filter(|marker| marker.is_pause()).filter_map(|marker| marker.node()).collect();
     let (nodes, state, advice): (Vec<_>, _, _) = match pausing.is_empty() {
@@ -78,7 +86,7 @@ fn sick_nodes(snapshot: &Snapshot) -> Option<SickNodes> {
         _ if nodes.len() > NODES_NAMED_MAX => format!("{} nodes are {state}", nodes.len()),
         [others @ .., last] => format!("the nodes {} and {last} are {state}", others.join(", ")),
     };
-    Some(SickNodes { clause, advice })
+    Some(Trouble { clause, advice })
 }
 
 fn change_before(start_ms: u64, snapshot: &Snapshot) -> Option<String> {
@@ -86,8 +94,7 @@ fn change_before(start_ms: u64, snapshot: &Snapshot) -> Option<String> {
     let markers = snapshot.markers.iter().filter(|it| period.contains(&it.wall_ms) && !it.is_pause());
     let markers = markers.map(|it| (it.wall_ms, format!("the {} {}", it.subject, it.change)));
     let actions = snapshot.operator_actions.iter().filter(|it| period.contains(&it.wall_ms) && it.outcome == "OK");
-    let actions = actions.map(|it| {
-        (it.wall_ms, format!("the operator {} called {}", it.operator, it.method.rsplit('/').next().unwrap_or("")))
-    });
+    let actions = actions
+        .map(|it| (it.wall_ms, format!("{} called {}", it.operator, it.method.rsplit('/').next().unwrap_or(""))));
     markers.chain(actions).max().map(|(_, clause)| clause)
 }

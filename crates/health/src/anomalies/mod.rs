@@ -39,6 +39,11 @@ impl Finding {
     pub fn missing_gateway(name: &str) -> Self {
         Anomaly::new(Step::Unknown, GATEWAY_MISSING, Labels::from_iter([(labels::GATEWAY, name)])).into()
     }
+
+    /// Like [`Self::missing_gateway`], if the last certificate that it reported has expired.
+    pub fn expired_gateway(name: &str) -> Self {
+        Self { circumstances: Circumstances::expired_certificate(), ..Self::missing_gateway(name) }
+    }
 }
 
 impl From<Anomaly> for Finding {

@@ -138,7 +138,7 @@ impl Anomaly {
                 format!("Try the app on {value}, and look for a recent update there.")
             }
             (other, _) if other.starts_with(APP_LABEL_PREFIX) => {
-                format!("Undo what the app does differently for {value}.")
+                format!("Find what differs for {value}: a change in the app, or the network on the way.")
             }
             _ => "Look for a deployment or an operator's action at the start of the fault.".to_owned(),
         };
@@ -151,6 +151,8 @@ impl Anomaly {
             (REPEATED_LINK | "REPLACED_BY_LINK", _) => "Check that the app keeps its stored session between starts.",
             ("COMPANION_LIMIT_REACHED", _) => "Check the limit on companions, and what fills the accounts.",
             ("CLIENT_OUTDATED", _) => "Check the linking policy's minimum app versions.",
+            ("ACCOUNT_LOCKED", _) => "Stop the backend or operator that locks these accounts, unless this is intended.",
+            ("TICKET_CANCELLED", Step::Scan) => "Check why the app cancels a code that it still shows.",
             ("RATE_LIMITED", _) => "Check the rate limits, and that the gateways see each client's own address.",
             (NOT_SCANNED, _) => "Check that the code is drawn correctly, and that the phone app can read and send it.",
             (NO_TRAFFIC | REPORTED | "", _) => {
@@ -162,6 +164,7 @@ impl Anomaly {
             (_, Step::SignOut) => "`kindred ctl sign-outs` lists the affected accounts.",
             (_, Step::Answer) => "Check that the phone shows the request, and that its approval reaches the gateway.",
             (_, Step::HistoryStart) => "Check that the phone starts the handoff after a link.",
+            (SLOW, Step::History) => "Check these users' network, and the store that holds the history's chunks.",
             (_, Step::History) => "Check the app's transfer of history, and the store that holds its chunks.",
             (SLOW, step) if step != Step::Scan => "Check the nodes' load, disks and network.",
             (_, step) if Journey::of(step) == Journey::Linking && step != Step::Open => "Look up a sample ticket.",

@@ -234,6 +234,8 @@ fn conclude(
         && attribution.is_some_and(|it| it.model.measure.step == Step::StayLinked);
     let is_overruled = fault.as_ref().is_some_and(|fault| match kind {
         ErrorKind::Outdated => has_error && fault.cause == Cause::Rollout,
+        // Waiting lifts no lock, however many accounts have one.
+        ErrorKind::Account if report.error == "ACCOUNT_LOCKED" => false,
         ErrorKind::Account => (has_error || is_filled) && report.scope.is_empty(),
         _ => false,
     });

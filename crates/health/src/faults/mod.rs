@@ -14,8 +14,6 @@ use crate::limits::SNAPSHOT_EVENTS_MAX;
 use crate::snapshot::Anomaly;
 use crate::steps::{Step, Users};
 
-/// The estimated start of a fault can be this much too early.
-pub(crate) const START_ERROR_MS: u64 = 15_000;
 const DIFFERENCES_MAX: usize = 5;
 /// In percentage points.
 const DIFFERENCE_MIN: u32 = 15;

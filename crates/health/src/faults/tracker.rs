@@ -157,8 +157,9 @@ fn add_symptom(symptoms: &mut Vec<Anomaly>, mut new: Anomaly) -> bool {
         };
         // One refusal at several steps is told by the step with the most users.
         if cause.reason == new.reason && cause.step != new.step {
-            return new.count / 2 > cause.count
-                || (new.is_named() && !cause.is_named() && new.count >= cause.count / 2);
+            // Phones and companions take different steps, so a platform stands out in one without being the cause.
+            let is_telling = new.is_named() && new.dimension != crate::steps::labels::PLATFORM;
+            return new.count / 2 > cause.count || (is_telling && !cause.is_named() && new.count >= cause.count / 2);
         }
         is_better || (cause.is_same(&new) && is_worse) || (is_stale && new.count / factor > cause.count)
     });

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::{History, MINUTE_MS};
-use crate::faults::{Fault, START_ERROR_MS, Severity};
+use crate::faults::{Fault, Severity};
 use crate::merge::{add_session_count, merge};
 use crate::outcome::sum;
 use crate::snapshot::{Baseline, SessionCount, SessionEvent};
@@ -37,11 +37,10 @@ impl History {
                 fault.severity > Severity::Notice
                     && record.taken_at_ms.saturating_sub(fault.detected_ms) < FAULT_SKIPPED_MS
             };
-            let starts =
-                record.faults.iter().filter(is_fresh).map(|fault| fault.started_ms.saturating_add(START_ERROR_MS));
-            faulty_since_ms = starts.fold(faulty_since_ms, |since_ms, ms| since_ms.min(ms).min(record.taken_at_ms));
+            let starts = record.faults.iter().filter(is_fresh).map(|fault| fault.started_ms);
+            faulty_since_ms = starts.fold(faulty_since_ms, |since_ms, ms| since_ms.min(ms).min(record.taken_at_ms - 1));
             let is_old = record.taken_at_ms <= end_ms;
-            let is_faulty = record.taken_at_ms >= faulty_since_ms;
+            let is_faulty = record.taken_at_ms > faulty_since_ms;
             seconds = seconds.saturating_sub(if is_old && is_faulty { record.window_seconds.into() } else { 0 });
             is_old && !is_faulty
         }));

@@ -168,3 +168,38 @@ fn a_report_without_a_stage_counts_where_its_device_is() {
     };
     assert_eq!([step("iOS", ""), step("ios", "eu"), step("web", "")], [Step::SignIn, Step::Connect, Step::Link]);
 }
+
+#[test]
+fn a_missing_gateway_is_explained_by_its_expired_certificate() {
+    let mut records = Vec::new();
+    faults::update(&mut records, &[Finding::expired_gateway("gw-2")], 1);
+    assert!(records[0].cause.ends_with("has expired") && records[0].next_step.starts_with("Renew"), "{records:?}");
+}
+
+#[test]
+fn mass_locks_are_blamed_on_neither_the_only_region_nor_the_phones() {
+    let mut site = Site::new(0);
+    for user in 0..90 {
+        let attempt = Attempt::new(&[sources::account(2 * user)], &[]);
+        let success = StepResult::Succeeded(None);
+        for (labels, result) in [
+            (&[("platform", "ios"), ("region", "eu")][..], StepResult::Lost("ACCOUNT_LOCKED")),
+            (&[("platform", "web"), ("region", "eu")], success),
+            (&[("platform", "ios")], success),
+        ] {
+            if user >= 30 {
+                site.recorder.record_step(
+                    site.now_ms,
+                    &labels.iter().copied().collect(),
+                    Step::Connect,
+                    result,
+                    &attempt,
+                );
+            }
+        }
+        site.run(1, |it| it.lose_if(it.luck < 0.7, Step::Scan, "ACCOUNT_LOCKED"));
+    }
+    assert_eq!(site.causes(), ["Scanning fails for users across the service (ACCOUNT_LOCKED)"]);
+    let report = Report { stage: Stage::Scan, error: "ACCOUNT_LOCKED".into(), ..Report::default() };
+    assert_eq!(site.diagnose(&report, "Chrome").cause, Cause::Account);
+}

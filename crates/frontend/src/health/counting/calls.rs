@@ -256,6 +256,11 @@ fn step_refusal(
     }
     let map = shards.map();
     let (attempt, origin, stage, shard) = match ticket {
+        // The cancellation is the companion's attempt. Scanning its dead code is the owner's.
+        Some(ticket) if stage == Stage::Scan && failure.reason == Reason::TicketCancelled => {
+            let origin = ticket_origin(&ticket.id, &ticket.requester.device, ticket.terms.as_ref());
+            (account_attempt(account), origin, stage, map.ticket(&ticket.id))
+        }
         Some(ticket) => {
             let stage = match ticket.state {
                 TicketState::Open | TicketState::Scanned(_) | TicketState::Expired => stage,

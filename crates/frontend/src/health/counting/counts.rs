@@ -158,10 +158,15 @@ impl Counts {
         if self.is_first_lately(key) {
             let ended = if ending.is_declined { Observation::Declined } else { Observation::Failed };
             let name = reason.as_str_name();
-            // A cancelled ticket was either never scanned, or is a scan without an answer.
-            let lost = (reason != Reason::TicketCancelled)
-                .then_some(Observation::Step(Step::of_stage(stage), StepResult::Lost(name)));
-            self.count(&ending.origin, &Vec::from_iter([ended(stage, name)].into_iter().chain(lost)));
+            let lost = Observation::Step(Step::of_stage(stage), StepResult::Lost(name));
+            let is_by_scanner = stage == Stage::Scan && !ending.origin.sources.is_empty();
+            match reason {
+                // The funnel has this ticket already.
+                Reason::TicketCancelled if is_by_scanner => self.count(&ending.origin, &[lost]),
+                // The ticket was either never scanned, or is a scan without an answer.
+                Reason::TicketCancelled => self.count(&ending.origin, &[ended(stage, name)]),
+                _ => self.count(&ending.origin, &[ended(stage, name), lost]),
+            }
         }
     }
 

@@ -80,8 +80,9 @@ impl Drop for Entry {
             counts = self.counts.as_deref(),
             "operator action"
         );
-        // An app's routine changes would crowd the operators' actions out of the health history.
-        if self.caller.name.starts_with("backend:") {
+        // An app's routine changes would crowd the operators' actions out of the health history. A lock is rare,
+        // and nothing else there says who set it.
+        if self.caller.name.starts_with("backend:") && !self.method.ends_with("/Lock") {
             return;
         }
         let shard = shard.map(|shard| format!("shard {shard}"));

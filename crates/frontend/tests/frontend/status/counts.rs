@@ -79,6 +79,20 @@ async fn approvals_on_a_stream_count_like_single_ones() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn scanning_a_cancelled_code_is_a_loss() {
+    let (cluster, mut phone) = Cluster::with_account("west").await;
+    let companion = Companion::new(&cluster).await;
+    let ticket = companion.qr.ticket().unwrap();
+    cluster.client(&["north"]).cancel(&companion.device, &ticket, cluster.request()).await.unwrap();
+    for lost in [0, 1, 1] {
+        let steps = kindred_health::steps::totals(&snapshot(&cluster).await.groups);
+        assert_eq!(steps.iter().map(|count| count.lost()).sum::<u64>(), lost);
+        assert_eq!(refusal_reason(companion.scan(&cluster, &mut phone).await), Reason::TicketCancelled);
+    }
+    assert_eq!(listed(&totals(&cluster).await.declined), "Scan TICKET_CANCELLED 1");
+}
+
+#[tokio::test(start_paused = true)]
 async fn abandoned_and_declined_tickets_are_not_failures() {
     let (cluster, mut phone) = Cluster::with_account("west").await;
     let client = cluster.client(&["north"]);

@@ -64,6 +64,13 @@ async fn each_call_changes_the_account_and_yields_its_event(app: &App) {
     let audit = app.operator.account(&phone.account, "").await.unwrap().past;
     let actor = Some(Actor::ActorOperator("backend:app:password_changed".into()));
     assert_eq!(audit.iter().map(|change| &change.actor).collect::<Vec<_>>(), [&actor, &actor]);
+    wait_for("only the lock on the timeline", async || {
+        let actions = app.operator.health(300).await.map_err(|error| error.to_string())?.operator_actions;
+        let methods =
+            Vec::from_iter(actions.iter().filter(|it| it.operator.starts_with("backend:")).map(|it| &it.method));
+        if methods == ["kindred.account.v1.Account/Lock"] { Ok(()) } else { Err(format!("{actions:?}")) }
+    })
+    .await;
 
     assert_eq!(backend.ok("sign-out-all", with("keep_primary", json!(true))).await, ended(&[second, third]));
     assert_eq!(backend.ok("sign-out", session(phone.session)).await, ended(&[phone.session]));
