@@ -19,8 +19,8 @@ const NODES_NAMED_MAX: usize = 3;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Circumstances {
     trouble: Option<Trouble>,
-    /// The last deployment or operator's action before the start, as a clause.
-    change: Option<String>,
+    /// Deployments and operators' actions, as clauses after their times.
+    changes: Vec<(u64, String)>,
     /// The last start of a node. Its counts from before then no longer tell users from retries.
     pub restart_ms: u64,
 }
@@ -42,7 +42,7 @@ impl Circumstances {
         let starts = snapshot.markers.iter().filter(|marker| marker.node().is_some() && !marker.is_pause());
         Self {
             trouble: sick_nodes(snapshot).filter(|_| is_of_nodes),
-            change: change_before(finding.losses.first_ms, snapshot),
+            changes: changes(snapshot),
             restart_ms: starts.map(|marker| marker.wall_ms).max().unwrap_or_default(),
         }
     }
@@ -60,10 +60,11 @@ impl Circumstances {
         }
     }
 
-    pub(crate) fn next_step(&self, anomaly: &Anomaly) -> String {
+    pub(crate) fn next_step(&self, anomaly: &Anomaly, start_ms: u64) -> String {
         let advice = self.trouble.as_ref().map_or_else(|| anomaly.next_step(), |it| it.advice.to_owned());
-        match &self.change {
-            Some(change) => format!("{advice} Just before the fault, {change}."),
+        let period = start_ms.saturating_sub(LEAD_MS)..start_ms.saturating_add(START_ERROR_MS);
+        match self.changes.iter().filter(|(wall_ms, _)| period.contains(wall_ms)).max() {
+            Some((_, change)) => format!("{advice} Just before the fault, {change}."),
             None => advice,
         }
     }
@@ -89,12 +90,11 @@ fn sick_nodes(snapshot: &Snapshot) -> Option<Trouble> {
     Some(Trouble { clause, advice })
 }
 
-fn change_before(start_ms: u64, snapshot: &Snapshot) -> Option<String> {
-    let period = start_ms.saturating_sub(LEAD_MS)..start_ms.saturating_add(START_ERROR_MS);
-    let markers = snapshot.markers.iter().filter(|it| period.contains(&it.wall_ms) && !it.is_pause());
+fn changes(snapshot: &Snapshot) -> Vec<(u64, String)> {
+    let markers = snapshot.markers.iter().filter(|it| !it.is_pause());
     let markers = markers.map(|it| (it.wall_ms, format!("the {} {}", it.subject, it.change)));
-    let actions = snapshot.operator_actions.iter().filter(|it| period.contains(&it.wall_ms) && it.outcome == "OK");
+    let actions = snapshot.operator_actions.iter().filter(|it| it.outcome == "OK");
     let actions = actions
         .map(|it| (it.wall_ms, format!("{} called {}", it.operator, it.method.rsplit('/').next().unwrap_or(""))));
-    markers.chain(actions).max().map(|(_, clause)| clause)
+    markers.chain(actions).collect()
 }

@@ -121,7 +121,7 @@ fn add_finding(fault: &mut Fault, finding: &Finding, now_ms: u64) {
         add_symptom(&mut fault.symptoms, Anomaly { first_seen_ms: now_ms, last_seen_ms: now_ms, ..anomaly.clone() });
     if is_cause {
         fault.cause = circumstances.cause(anomaly);
-        fault.next_step = circumstances.next_step(anomaly);
+        fault.next_step = circumstances.next_step(anomaly, fault.started_ms);
         fault.differences.clone_from(differences);
     }
     if !losses.tickets.is_empty() && (is_cause || fault.tickets.is_empty()) {

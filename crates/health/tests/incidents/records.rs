@@ -39,6 +39,12 @@ fn a_record_names_a_pausing_node_missing_nodes_and_the_last_change() {
     site.run(20, refuse_all);
     assert!(site.causes()[0].ends_with("while the node a is pausing"), "{:?}", site.causes());
     assert!(site.faults[0].next_step.starts_with("Check the host"));
+
+    // A later change is no cause, even if the losses grow with it.
+    site.recorder.record_marker(site.now_ms, &Marker::new(site.now_ms, "gateway gw-2".into(), "started".into()));
+    site.users_per_second = 5;
+    site.run(30, refuse_all);
+    assert!(site.faults[0].next_step.ends_with("gw-1 started."), "{:?}", site.faults);
 }
 
 #[test]
