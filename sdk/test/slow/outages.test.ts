@@ -2,7 +2,7 @@
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { fromBinary, toBinary } from '@bufbuild/protobuf';
-import { expect, test } from 'vitest';
+import { expect, test, vi } from 'vitest';
 import { ApproveTicketRequestSchema } from '../../src/gen/kindred/pairing/v1/pairing_pb.js';
 import { type Kindred, memoryStorage } from '../../src/index.js';
 import { Deployment } from '../support/deployment.js';
@@ -276,5 +276,6 @@ test('a mistyped minimum version is forecast, shown and rolled back', SLOW, asyn
   await expect.poll(() => site.publicStatus(), POLL).toMatchObject({ condition: 'degraded' });
   const diagnosis = { cause: 'ROLLOUT', subject: '2', advice: ['KEEP_SESSION', 'UPDATE', 'WAIT'] };
   await expect.poll(() => user.companion.diagnose(user.error), POLL).toMatchObject(diagnosis);
-  await link(user.phone, user.companion);
+  // The gateway's node may learn of the rollback after the node that reported it.
+  await vi.waitFor(() => link(user.phone, user.companion), { timeout: 15_000, interval: 500 });
 });

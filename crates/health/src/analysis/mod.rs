@@ -14,6 +14,7 @@ use self::measure::Measure;
 use self::regression::{Excess, Regression};
 use self::sample::{Sample, Suspect};
 use self::weights::Weights;
+use crate::diagnosis::is_server_error;
 use crate::outcome::sum;
 use crate::snapshot::Snapshot;
 use crate::steps::{GatewayRefusal, Journey, Loss, Step, StepCount, UserGroup, from_funnel, labels};
@@ -41,6 +42,8 @@ const RECOVERY_REST_MAX: f64 = 0.3;
 /// The preference for a region that has a shard without a leader, and for the gateway that refuses, as a
 /// log-likelihood.
 const LIKELY_BONUS: f64 = 3.0;
+/// Such a region is the only suspect if it has this share of the servers' errors.
+const LEADERLESS_SHARE: f64 = 0.9;
 
 /// A source with this many failures, and this share of all attempts, is so much of the service that it is not ignored.
 const DOMINANT_FAILURES_MIN: f64 = 8.0;
@@ -185,12 +188,21 @@ impl Analysis {
     fn suspects(&self, sample: &Sample) -> Vec<Suspect> {
         let policies = sample.cells.iter().filter_map(|cell| cell.key.get(POLICY));
         let mut suspects = sample.suspects(policies.min_by_key(|name| self.names.text(*name).parse::<u64>().ok()));
-        let is_by_gateway = GatewayRefusal::from_name(sample.top_reason(|_| true)).is_some();
+        let reason = sample.top_reason(|_| true);
+        let is_leaderless = |group: &Group| {
+            let is_region = group.rank() == 1 && matches!(group.dimension(), Some(REGION | HOME_REGION));
+            is_region && self.snapshot.unavailable_regions.iter().any(|region| region == self.names.label(group).1)
+        };
+        // A lost region's users fail over to servers that had no successes yet, and which would therefore fit better.
+        let failures_min = LEADERLESS_SHARE * sample.tally(|_| true).failures;
+        let explains = |it: &Group| is_leaderless(it) && sample.tally(|key| it.contains(key)).failures >= failures_min;
+        if is_server_error(reason) && suspects.iter().any(|suspect| explains(&suspect.group)) {
+            suspects.retain(|suspect| is_leaderless(&suspect.group));
+        }
+        let is_by_gateway = GatewayRefusal::from_name(reason).is_some();
         for suspect in suspects.iter_mut().filter(|suspect| suspect.group.rank() == 1) {
-            let (dimension, value) = self.names.label(&suspect.group);
-            let is_region = matches!(suspect.group.dimension(), Some(REGION | HOME_REGION));
-            let is_leaderless = is_region && self.snapshot.unavailable_regions.iter().any(|region| region == value);
-            if is_leaderless || (is_by_gateway && dimension.ends_with(labels::GATEWAY)) {
+            let (dimension, _) = self.names.label(&suspect.group);
+            if is_leaderless(&suspect.group) || (is_by_gateway && dimension.ends_with(labels::GATEWAY)) {
                 suspect.penalty -= LIKELY_BONUS;
             }
         }

@@ -209,3 +209,17 @@ fn mass_locks_are_blamed_on_neither_the_only_region_nor_the_phones() {
     let report = Report { stage: Stage::Scan, error: "ACCOUNT_LOCKED".into(), ..Report::default() };
     assert_eq!(site.diagnose(&report, "Chrome").cause, Cause::Account);
 }
+
+#[test]
+fn a_lost_region_is_blamed_and_not_the_one_to_which_its_users_fail_over() {
+    let mut recorder = kindred_health::recorder::Recorder::default();
+    let success = StepResult::Succeeded(None);
+    for (users, region, home, result) in
+        [(18, "eu", "eu", success), (6, "eu", "ap", success), (20, "us", "ap", StepResult::Lost("SHARD_UNAVAILABLE"))]
+    {
+        let labels = Labels::from_iter([("region", region), ("home_region", home)]);
+        (0..users).for_each(|_| recorder.record_step(1, &labels, Step::Scan, result, &Attempt::default()));
+    }
+    let snapshot = Snapshot { unavailable_regions: vec!["ap".into()], ..recorder.windows().snapshot(1, 300) };
+    assert_eq!(find(&[&Analysis::new(snapshot)])[0].anomaly.group(), "accounts in ap");
+}
