@@ -5,13 +5,14 @@ use std::path::PathBuf;
 
 use protox::prost_reflect::{DescriptorPool, FieldDescriptor, Kind, MessageDescriptor};
 
-const FILES: [&str; 26] = [
+const FILES: [&str; 27] = [
     "kindred/error/v1/error.proto",
     "kindred/session/v1/model.proto",
     "kindred/session/v1/nonces.proto",
     "kindred/session/v1/session.proto",
     "kindred/account/v1/account.proto",
     "kindred/account/v1/lifecycle.proto",
+    "kindred/account/v1/logins.proto",
     "kindred/account/v1/recovery.proto",
     "kindred/handoff/v1/handoff.proto",
     "kindred/pairing/v1/pairing.proto",

@@ -10,9 +10,9 @@ use std::fmt;
 use subtle::ConstantTimeEq as _;
 
 use crate::crypto::canonical::{Canonical, TicketKey, hmac};
-use crate::id::{AccountId, Digest, PublicKey, TicketId};
+use crate::id::{AccountId, Digest, PublicKey, Slot, TicketId};
 use crate::limits::CODE_TICKET_TTL_MS;
-use crate::model::Requester;
+use crate::model::{Method, Requester, Ticket};
 
 /// The letters of a code. It has no vowels, so a code cannot spell a word, and no letter that resembles a digit.
 pub const ALPHABET: &[u8; 20] = b"BCDFGHJKLMNPQRSTVWXZ";
@@ -26,6 +26,13 @@ pub const TAG_NUMBER: &str = "kindred/number/v1";
 const TAG_LOOKUP: &str = "kindred/code-lookup/v1";
 /// Number of distinct match numbers (four digits).
 pub const NUMBERS: u16 = 10_000;
+
+/// The base in which an unbound code is a number.
+const RADIX: u64 = ALPHABET.len() as u64;
+/// The unbound codes that encode one slot.
+const CODES_PER_SLOT: u64 = 25_000_000;
+
+const _: () = assert!(CODE_LEN == 8 && CODES_PER_SLOT * Slot::COUNT as u64 == RADIX.pow(8));
 
 /// Rejection-sampling bound: bytes from this value up would bias the code toward the first letters.
 const UNBIASED_BOUND: u8 = 240;
@@ -79,6 +86,18 @@ impl Code {
         Canonical::new(TAG_LOOKUP).bytes(account.as_bytes()).bytes(&self.0).digest()
     }
 
+    /// The slot of this code's ticket, if the code names no account.
+    pub fn slot(&self) -> Slot {
+        let digits = self.0.iter().filter_map(|letter| ALPHABET.iter().position(|it| it == letter));
+        let number = digits.fold(0, |number, digit| number * RADIX + digit as u64);
+        Slot(u16::try_from(number % u64::from(Slot::COUNT)).unwrap_or_default())
+    }
+
+    /// The key under which [`Self::slot`] has that ticket. It is not keyed, because any region must compute it.
+    pub fn unbound_digest(&self) -> Digest {
+        Canonical::new(TAG_LOOKUP).option(None).bytes(&self.0).digest()
+    }
+
     /// Compares two codes in constant time.
     pub fn matches(&self, typed: &Self) -> bool {
         self.0.ct_eq(&typed.0).into()
@@ -97,6 +116,24 @@ impl TicketKey {
             *position = ALPHABET[usize::from(byte % 20)];
         }
         Code(code)
+    }
+
+    /// Derives the code of a ticket that names no account. Read in base 20, it is the ticket's slot modulo 1,024.
+    pub fn unbound_code(&self, ticket: &TicketId) -> Code {
+        let mac = hmac(&self.0, &[b"unbound-code", ticket.as_bytes()]);
+        let secret = u64::from_be_bytes(std::array::from_fn(|at| mac.0[at])) % CODES_PER_SLOT;
+        let mut number = secret * u64::from(Slot::COUNT) + u64::from(ticket.slot().0);
+        let mut code = [0; CODE_LEN];
+        for letter in code.iter_mut().rev() {
+            *letter = ALPHABET[usize::try_from(number % RADIX).unwrap_or_default()];
+            number /= RADIX;
+        }
+        Code(code)
+    }
+
+    /// The code of a ticket with either kind of typed code.
+    pub(crate) fn code_of(&self, ticket: &Ticket) -> Code {
+        if ticket.method == Method::UnboundCode { self.unbound_code(&ticket.id) } else { self.code(&ticket.id) }
     }
 
     /// Identifies a code attempt in the Raft log without revealing it. The digest is keyed, so it cannot be
@@ -192,7 +229,7 @@ pub struct CodeLookup {
     pub ttl_ms: u64,
 }
 
-/// Maps one code of an account to its ticket, so that no number of other codes can displace it (I32).
+/// Maps one code to its ticket, so that no number of other codes can displace it (I32).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CodeIndex {
     pub ticket: TicketId,
@@ -249,6 +286,17 @@ mod tests {
         assert!(counts.iter().flatten().all(|n| (800..1_200).contains(n)), "{counts:?}");
         let last_four: u32 = counts.iter().flat_map(|at_position| &at_position[16..]).sum();
         assert!((31_200..32_800).contains(&last_four), "expected a fifth of 160,000, got {last_four}");
+    }
+
+    #[test]
+    fn unbound_code_encodes_its_slot_and_depends_on_the_key() {
+        for slot in (0..Slot::COUNT).map(Slot) {
+            let mut id = [3; 16];
+            id[2..4].copy_from_slice(&slot.0.to_be_bytes());
+            let [code, other] = [7, 8].map(|key| TicketKey([key; 32]).unbound_code(&TicketId(id)));
+            assert_eq!(Code::parse(&code.formatted()).unwrap().slot(), slot);
+            assert_ne!(code.unbound_digest(), other.unbound_digest());
+        }
     }
 
     #[test]

@@ -4,6 +4,8 @@
 
 /// Longest account id.
 pub const ACCOUNT_ID_BYTES_MAX: usize = 64;
+/// Longest display name of an account.
+pub const ACCOUNT_NAME_BYTES_MAX: usize = 256;
 /// Longest platform, app version, location or place.
 pub const LABEL_BYTES_MAX: usize = 64;
 /// Longest web origin that a ticket records.
@@ -47,6 +49,10 @@ pub const CODES_OVER_MAX: usize = 16;
 
 /// Quarantine, in which a new companion may end only itself (I20).
 pub const QUARANTINE_MS: u64 = 24 * HOUR_MS;
+/// Shortest lifetime that can be asked for a session.
+pub const SESSION_LIFETIME_MS_MIN: u64 = 1_000;
+/// Longest lifetime of a session that has one.
+pub const SESSION_LIFETIME_MS_MAX: u64 = 365 * DAY_MS;
 /// Default waiting period of an account recovery (I27).
 pub const ACCOUNT_RECOVERY_WAIT_MS_DEFAULT: u64 = 72 * HOUR_MS;
 /// Shortest waiting period of an account recovery, unless there is none.
@@ -181,6 +187,8 @@ pub const TICK_REMOVALS_MAX: usize = 512;
 pub const TICKS_AT_ONCE_MAX: usize = 64;
 /// Most tombstones of a deleted account that one Tick reduces to stubs.
 pub const TICK_ERASES_MAX: usize = 128;
+/// Most sessions that expire in one Tick.
+pub const TICK_EXPIRIES_MAX: usize = 64;
 /// Most effects in one AckEffects.
 pub const ACK_EFFECTS_MAX: usize = 256;
 
@@ -233,6 +241,9 @@ pub const STATUS_INDEXES_SKIPPED: u64 = 1 << 20;
 
 /// Most replayed revocations in one command.
 pub const REMINDERS_MAX: usize = 64;
+/// Most tombstones that a link reads after a disaster recovery, from cluster version 4. An account with so many is
+/// larger than [`ACCOUNT_PAYLOAD_BYTES_MAX`].
+pub const LOST_LINK_TOMBSTONES_MAX: usize = 2_048;
 /// Most accounts that one query scans for sessions.
 pub const ACCOUNTS_SCANNED_MAX: usize = 1_024;
 
@@ -332,6 +343,8 @@ const _: () = assert!(ENTRY_BYTES_MAX >= 8 * (ENVELOPE_BYTES_MAX + 4096));
 const _: () = assert!(VOTERS_DEFAULT % 2 == 1 && VOTERS_MAX % 2 == 1 && VOTERS_MAX > VOTERS_DEFAULT);
 // A repair must end no more sessions than UnlinkOthers on a full account, so that an entry fits in one feed message.
 const _: () = assert!(REMINDERS_MAX <= COMPANION_LIMIT_MAX as usize + 1);
+// The same holds for a Tick.
+const _: () = assert!(TICK_EXPIRIES_MAX <= COMPANION_LIMIT_MAX as usize + 1);
 // Versions and positions appear in JSON, whose parsers may round integers above 2^53.
 const _: () = assert!((INCARNATIONS_MAX + 1) * INCARNATION_NUMBERS <= 1 << 53);
 // A bundle must fit in one entry along with other commands.

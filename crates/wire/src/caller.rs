@@ -16,6 +16,17 @@ pub const TICKET_VERSION_METADATA: &str = "kindred-ticket-version";
 pub const CONFIRM_INCIDENT_METADATA: &str = "kindred-confirm-incident";
 /// Request metadata key with which a gateway tells StartRecovery how many ms ago, at least, the owner logged in.
 pub const LOGIN_AGE_METADATA: &str = "kindred-login-age-ms";
+/// Request metadata key with which a gateway passes the owner's name to Register, Join and StartRecovery, in UTF-8.
+pub const ACCOUNT_NAME_METADATA: &str = "kindred-account-name-bin";
+
+/// Follows the actor name `backend:NAME:REASON` if devices may see the reason. It does not count as part of its length.
+pub const SHOWN_SUFFIX: &str = ":shown";
+
+/// The reason in an actor's name, if that is a backend which asked that devices be shown it.
+pub fn shown_reason(actor: &str) -> Option<&str> {
+    let (_name, reason) = actor.strip_prefix("backend:")?.split_once(':')?;
+    reason.strip_suffix(SHOWN_SUFFIX)
+}
 
 /// A caller's role. [`crate::methods::METHODS`] lists the roles that may call each RPC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

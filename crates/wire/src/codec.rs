@@ -16,8 +16,8 @@ use crate::convert::Invalid;
 use crate::status::Failure;
 
 /// The most memory that a request's repeated fields may use, per encoded byte. An account import legitimately needs up
-/// to 15. A growing vector can take up to three times the size of its contents.
-const EXPANSION_FACTOR_MAX: usize = 16;
+/// to 17. A growing vector can take up to three times the size of its contents.
+const EXPANSION_FACTOR_MAX: usize = 18;
 /// The largest request that skips the memory expansion check. A `ValidateStream` batch within the item limit is either
 /// this small or passes the check, so each item gets a verdict even if it is malformed.
 const UNCHECKED_BYTES_MAX: usize = 8 * 1024;

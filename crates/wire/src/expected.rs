@@ -70,6 +70,10 @@ fn request(field: &str) -> Option<String> {
     let id = SessionId::LEN;
     Some(match field {
         "account" => format!("1 to {ACCOUNT_ID_BYTES_MAX} bytes"),
+        "account_name" => {
+            format!("at most {ACCOUNT_NAME_BYTES_MAX} bytes, without control or bidi-override characters")
+        }
+        "session_lifetime_ms" => format!("{SESSION_LIFETIME_MS_MIN} to {SESSION_LIFETIME_MS_MAX}, or 0 for no limit"),
         "limit" | "companion_limit" => format!("{COMPANION_LIMIT_MIN} to {COMPANION_LIMIT_MAX}"),
         "device_key" | "holder" => format!(
             "an Ed25519 key of {} bytes, or a SEC1 point on the P-256 curve of {} or {} bytes",
@@ -180,6 +184,7 @@ fn bundle(field: &str) -> Option<String> {
         "tombstones" => "ascending order of seq".into(),
         "key_marks" => "ascending order of mark, each naming a stub".into(),
         "linked" => "ascending order of ticket, each with the receipt of one of the account's sessions".into(),
+        "expires_at_ms" => format!("0, or the end of a companion's lifetime_ms of 1 to {SESSION_LIFETIME_MS_MAX}"),
         "time_ms" => "no time later than shard_time_ms".into(),
         _ => return None,
     })

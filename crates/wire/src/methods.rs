@@ -51,6 +51,7 @@ pub enum Access {
     OpenTicket,
     ScanTicket,
     Register,
+    Join,
     StartRecovery,
     Unlink,
     /// The caller needs a token of the account.
@@ -71,7 +72,7 @@ pub enum Query {
 impl Access {
     /// Whether a caller without a session can make the cluster write.
     pub fn is_anonymous_write(self) -> bool {
-        matches!(self, Self::OpenTicket | Self::Register | Self::StartRecovery)
+        matches!(self, Self::OpenTicket | Self::Register | Self::Join | Self::StartRecovery)
     }
 }
 
@@ -143,7 +144,7 @@ pub const fn row_of(path: &str) -> &'static Method {
 /// Every method that a node serves, sorted by path.
 #[rustfmt::skip]
 pub const METHODS: &[Method] = {
-    use self::Access::{GetNonce, OpenTicket, Proof, Register, ScanTicket, Session, StartRecovery, Unchecked};
+    use self::Access::{GetNonce, Join, OpenTicket, Proof, Register, ScanTicket, Session, StartRecovery, Unchecked};
     use self::Priority::{Exempt, InProgress, Listing, NewPairing, Renew};
 
     const NODES: &[Role] = &[Role::Node];
@@ -176,6 +177,8 @@ pub const METHODS: &[Method] = {
         row("/kindred.account.v1.Lifecycle/RejectRecovery", OPERATORS, PRIVATE, Exempt, LOGGED),
         row("/kindred.account.v1.Lifecycle/RevokeAccess", OPERATORS, PRIVATE, Priority::Unlink, LOGGED),
         row("/kindred.account.v1.Lifecycle/SignOutPrimary", DEVICES, write(Proof), Priority::Unlink, LOGGED),
+        row("/kindred.account.v1.Logins/Join", DEVICES, write(Join), Exempt, UNLOGGED),
+        row("/kindred.account.v1.Logins/SetName", OPERATORS, PRIVATE, Exempt, LOGGED),
         row("/kindred.admin.v1.Accounts/ListAccounts", OPERATORS, PRIVATE, Exempt, LOGGED),
         row("/kindred.admin.v1.Admin/ExportAccounts", OPERATORS, PRIVATE, Exempt, LOGGED),
         row("/kindred.admin.v1.Admin/FinalizeUpgrade", OPERATORS, PRIVATE, Exempt, LOGGED),

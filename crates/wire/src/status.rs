@@ -35,6 +35,8 @@ pub const EXPECTED: &str = "expected";
 pub const WHY: &str = "why";
 /// The metadata key that is `true` if the call failed because its account was deleted.
 pub const DELETED: &str = "deleted";
+/// The metadata key for the value of `accounts.join` that refused a Join.
+pub const JOIN: &str = "join";
 /// The metadata key that names the limit or queue that refused the call.
 pub const SCOPE: &str = "scope";
 /// The metadata key for the version of the linking policy that applied to the call.

@@ -8,15 +8,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::account::name;
+use crate::cluster::version::ClusterVersion;
 use crate::crypto::canonical::Canonical;
 use crate::disaster_recovery::incarnation::is_complete_sequence;
 use crate::id::{AccountId, ClaimId, Digest, RegionIndex, RequestId, SessionId, TicketId};
 use crate::limits::{
     BUNDLE_BYTES_MAX, BUNDLE_RECORDS_MAX, COMPANION_LIMIT_DEFAULT, COMPANION_LIMIT_MAX, COMPANION_LIMIT_MIN,
-    COUNTER_MAX, EXPORT_ACCOUNTS_MAX, INCARNATION_NUMBERS, QUARANTINE_MS, TICKET_KEPT_MS,
+    COUNTER_MAX, EXPORT_ACCOUNTS_MAX, INCARNATION_NUMBERS, QUARANTINE_MS, SESSION_LIFETIME_MS_MAX, TICKET_KEPT_MS,
 };
 use crate::migration::time_rebase::TimeRebase;
-use crate::model::{Account, Deletion, Receipt, Role, Session, Stub, TicketOutcome, Tombstone, oversized_field};
+use crate::model::{
+    Account, Deletion, EndReason, Receipt, Role, Session, Stub, TicketOutcome, Tombstone, oversized_field,
+};
 use crate::state_machine::invariants::check_account;
 use crate::state_machine::state::{Key, ReadError, Record, Shard, View};
 
@@ -128,6 +132,8 @@ fn read_deleted(
         account_recovery: None,
         awaits_primary: false,
         logins_revoked_wall_ms: 0,
+        name: String::new(),
+        signed_out_wall_ms: 0,
     };
     let key_hashes = view.key_hashes(id, BUNDLE_RECORDS_MAX)?;
     Ok(Some(Bundle { account, tombstones: Vec::new(), stubs, key_hashes, linked: Vec::new(), time_ms, idle_ms }))
@@ -164,8 +170,8 @@ fn read(view: &dyn View, account: Account, time_ms: u64, idle_ms: u64) -> Result
         _ => None,
     });
     // The audit trail refers to this cluster's commands and log positions, so it is not exported. Nor is an account
-    // recovery: the file would miss a later objection (I27).
-    let account = Account { audit_trail: Vec::new(), account_recovery: None, ..account };
+    // recovery: the file would miss a later objection (I27). An import finds the latest sign-out in the tombstones.
+    let account = Account { audit_trail: Vec::new(), account_recovery: None, signed_out_wall_ms: 0, ..account };
     let bundle = Bundle { account, tombstones, stubs, key_hashes, linked: linked.collect(), time_ms, idle_ms };
     Ok((bundle.size_estimate() <= BUNDLE_BYTES_MAX).then_some(bundle))
 }
@@ -185,12 +191,34 @@ impl Bundle {
         ClaimId(claim)
     }
 
+    /// The cluster version that can store the bundle, apart from its P-256 keys.
+    pub fn required_version(&self) -> ClusterVersion {
+        let mut reasons = self.tombstones.iter().map(|it| it.reason).chain(self.stubs.iter().map(|it| it.reason));
+        if !self.account.name.is_empty() {
+            ClusterVersion::ACCOUNT_NAMES
+        } else if self.sessions().any(|session| session.joined) {
+            ClusterVersion::JOIN
+        } else if self.sessions().any(|session| session.lifetime_ms > 0 || session.expires_at_ms > 0)
+            || reasons.any(|reason| reason == EndReason::SessionExpired)
+        {
+            ClusterVersion::SESSION_LIFETIMES
+        } else {
+            ClusterVersion::INITIAL
+        }
+    }
+
+    /// The live sessions, then those of the tombstones.
+    fn sessions(&self) -> impl Iterator<Item = &Session> {
+        self.account.live_sessions().chain(self.tombstones.iter().map(|tombstone| &tombstone.session))
+    }
+
     /// Upper bound on the encoded size, in bytes.
     pub fn size_estimate(&self) -> usize {
         const BASE: usize = 512;
         let session = |s: &Session| BASE + s.device.platform.len() + s.device.display_name.len();
         let receipt = |r: &Receipt| 128 + 20 * (r.sessions_before.len() + r.sessions_after.len());
-        BASE + self.account.live_sessions().map(session).sum::<usize>()
+        BASE + self.account.name.len()
+            + self.account.live_sessions().map(session).sum::<usize>()
             + self.tombstones.iter().map(|t| 256 + session(&t.session)).sum::<usize>()
             + 64 * (self.stubs.len() + self.key_hashes.len())
             + self.linked.iter().map(|(_, r)| receipt(r)).sum::<usize>()
@@ -208,6 +236,7 @@ impl Bundle {
         self.check_set()?;
         self.check_ended()?;
         self.check_times()?;
+        self.check_lifetimes()?;
         self.check_linked()
     }
 
@@ -215,6 +244,9 @@ impl Bundle {
         let account = &self.account;
         if !(COMPANION_LIMIT_MIN..=COMPANION_LIMIT_MAX).contains(&account.companion_limit) {
             return Err("companion_limit");
+        }
+        if !name::is_valid(&account.name) {
+            return Err("account_name");
         }
         // An epoch that overflowed would violate an invariant and stop every replica.
         let epochs = 1..=COUNTER_MAX;
@@ -240,10 +272,9 @@ impl Bundle {
     /// Checks that every issued `seq` has exactly one live session, tombstone or stub (I3, I4).
     fn check_ended(&self) -> Result<(), &'static str> {
         let account = &self.account;
-        let ended = self.tombstones.iter().map(|tombstone| &tombstone.session);
         let mut numbers = BTreeSet::new();
         let mut ids = BTreeSet::new();
-        for session in account.live_sessions().chain(ended) {
+        for session in self.sessions() {
             let known = session.seq >= 1 && session.seq < account.next_session_seq;
             if !known || !numbers.insert(session.seq) || !ids.insert(session.id) {
                 return Err("session.seq");
@@ -286,22 +317,31 @@ impl Bundle {
     }
 
     fn check_times(&self) -> Result<(), &'static str> {
-        let ended = self.tombstones.iter().map(|tombstone| &tombstone.session);
         let is_past = |s: &Session| {
             s.linked_at_ms <= self.time_ms && s.quarantine_until_ms <= self.time_ms.saturating_add(QUARANTINE_MS)
         };
-        let all = self.account.live_sessions().chain(ended).all(is_past)
+        let all = self.sessions().all(is_past)
             && self.tombstones.iter().all(|tombstone| tombstone.at_ms <= self.time_ms)
             && self.account.registered_at_ms <= self.time_ms
             && self.account.locked_at_ms.is_none_or(|at_ms| at_ms <= self.time_ms);
         if all { Ok(()) } else { Err("time_ms") }
     }
 
+    fn check_lifetimes(&self) -> Result<(), &'static str> {
+        let is_valid = |session: &Session| match session.time_left_ms(self.time_ms) {
+            Some(left_ms) => {
+                session.role == Role::Companion
+                    && (1..=SESSION_LIFETIME_MS_MAX).contains(&session.lifetime_ms)
+                    && left_ms <= SESSION_LIFETIME_MS_MAX
+            }
+            None => session.lifetime_ms == 0,
+        };
+        if self.sessions().all(is_valid) { Ok(()) } else { Err("expires_at_ms") }
+    }
+
     /// Checks that each receipt matches a session linked by its ticket. A stub has no ticket id, so it matches any.
     fn check_linked(&self) -> Result<(), &'static str> {
-        let ended = self.tombstones.iter().map(|tombstone| &tombstone.session);
-        let linked_sessions: BTreeSet<_> =
-            self.account.live_sessions().chain(ended).map(|s| (s.ticket, s.id, s.seq)).collect();
+        let linked_sessions: BTreeSet<_> = self.sessions().map(|s| (s.ticket, s.id, s.seq)).collect();
         let stubbed: BTreeSet<_> = self.stubs.iter().map(|stub| (stub.session, stub.seq)).collect();
         let is_valid = |(ticket, receipt): &(TicketId, Receipt)| {
             (linked_sessions.contains(&(Some(*ticket), receipt.session, receipt.seq))

@@ -37,7 +37,7 @@ pub struct AccountEvent {
 pub enum EventKind {
     AccountRegistered(SessionSummary),
     AccountDeleted(Actor),
-    /// `approver` is `None` for a session that was readmitted after a disaster recovery.
+    /// `approver` is `None` for a session that joined, or was readmitted after a disaster recovery.
     SessionLinked {
         session: SessionSummary,
         approver: Option<SessionId>,
@@ -75,11 +75,15 @@ pub struct SessionSummary {
     pub id: SessionId,
     pub role: Role,
     pub device: Device,
+    pub joined: bool,
+    /// 0 for no limit.
+    pub lifetime_ms: u64,
 }
 
 impl From<&Session> for SessionSummary {
     fn from(session: &Session) -> Self {
-        Self { id: session.id, role: session.role, device: session.device.clone() }
+        let Session { id, role, joined, lifetime_ms, .. } = *session;
+        Self { id, role, device: session.device.clone(), joined, lifetime_ms }
     }
 }
 

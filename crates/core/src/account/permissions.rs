@@ -1,7 +1,8 @@
 //! The permission table: action × target × actor. It is the only authorization that `apply` consults, and tests cover
 //! every cell.
 //!
-//! The table also determines the [`EndReason`] of a sign-out; a caller can never choose it.
+//! The table also determines the [`EndReason`] of a sign-out; a caller can never choose it. An expiry has no caller,
+//! and therefore no row.
 
 use crate::account::permissions;
 use crate::account::suspension::SignedUnlink;
@@ -76,12 +77,15 @@ pub enum Action {
     ApproveRecovery,
     /// Voids earlier logins, and optionally ends all companions.
     RevokeAccess,
+    /// Adds a companion, by its key and a login. Ends no session (I49).
+    Join,
+    SetName,
     /// The cluster's own commands.
     Bookkeeping,
 }
 
 impl Action {
-    pub const ALL: [Self; 27] = [
+    pub const ALL: [Self; 29] = [
         Self::Unlink,
         Self::LinkReplacing,
         Self::UnlinkOthers,
@@ -108,6 +112,8 @@ impl Action {
         Self::SignOutPrimary,
         Self::ApproveRecovery,
         Self::RevokeAccess,
+        Self::Join,
+        Self::SetName,
         Self::Bookkeeping,
     ];
 
@@ -220,6 +226,8 @@ pub const TABLE: &[(Action, Target, [Rule; 7])] = {
         (A::RotateDeviceKey, T::Pinned,    [Allow,    Deny,       Deny,     Deny,     Deny,     NoProof, NoProof]),
         (A::Decide,          T::Whole,     [Deny,     Allow,      Allow,    Allow,    Deny,     NoProof, NoProof]),
         (A::Begin,           T::Whole,     [Deny,     NoProof,    NoProof,  NoProof,  Deny,     Allow,   NoProof]),
+        (A::Join,            T::Whole,     [Deny,     NoProof,    NoProof,  NoProof,  Deny,     Allow,   NoProof]),
+        (A::SetName,         T::Whole,     [Deny,     Deny,       Deny,     Deny,     Allow,    NoProof, NoProof]),
         (A::Install,         T::Whole,     [Deny,     Deny,       Deny,     Deny,     Allow,    Deny,    Deny]),
         // Idle expiry never ends the primary or a pinned session.
         (A::Sweep,           T::Whole,     [Deny,     Deny,       Deny,     Deny,     Allow,    Deny,    Deny]),
@@ -261,7 +269,7 @@ pub fn rule(action: Action, target: Target, kind: ActorKind) -> Rule {
 /// steps, which the account's shard does not decide (the link itself is refused).
 pub fn is_allowed_while_locked(action: Action, kind: ActorKind) -> bool {
     matches!(kind, ActorKind::Operator | ActorKind::Cluster)
-        || (kind == ActorKind::Key && action != Action::RecoverAccount)
+        || (kind == ActorKind::Key && !matches!(action, Action::RecoverAccount | Action::Join))
         || matches!((action, kind), (Action::Unlink | Action::SignOutPrimary, ActorKind::Itself))
         || matches!(action, Action::Decide | Action::Begin | Action::Bookkeeping)
 }

@@ -58,12 +58,12 @@ pub fn preimage(
     bytes
 }
 
-/// A reason's number on the wire, on disk and in the digest chain. These numbers must never change.
+/// A reason's number on the wire and in the digest chain. These numbers must never change.
 pub fn reason_number(reason: EndReason) -> u64 {
     match reason {
         EndReason::UserUnlinkedFromPrimary => 1,
         EndReason::UserUnlinkedFromSibling => 2,
-        EndReason::SelfLogout => 3,
+        EndReason::SelfLogout | EndReason::SessionExpired => 3,
         EndReason::LogoutOthers => 4,
         EndReason::ReplacedByLink => 5,
         EndReason::PrimaryReplaced => 6,

@@ -59,6 +59,14 @@ impl ClusterVersion {
     pub const INCIDENT_UPDATES: Self = Self(4);
     /// Stores which faults have been announced to a webhook endpoint.
     pub const FAULT_EVENTS: Self = Self(4);
+    /// Lets a login add a companion.
+    pub const JOIN: Self = Self(4);
+    /// Adds sessions that end by themselves.
+    pub const SESSION_LIFETIMES: Self = Self(4);
+    /// Stores the name of an account's owner.
+    pub const ACCOUNT_NAMES: Self = Self(4);
+    /// Adds typed codes that name no account.
+    pub const UNBOUND_CODES: Self = Self(4);
     /// The highest version that this build supports.
     pub const LATEST: Self = Self(4);
 }

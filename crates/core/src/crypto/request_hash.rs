@@ -20,6 +20,8 @@ pub const TAG_ARGUMENTS: &str = "kindred/arguments/v1";
 
 /// The method name in a proof for `Register`.
 pub const METHOD_REGISTER: &str = "kindred.account.v1.Account/Register";
+/// The method name in a proof for `Join`.
+pub const METHOD_JOIN: &str = "kindred.account.v1.Logins/Join";
 /// The method name in a proof for `SetLimit`.
 pub const METHOD_SET_LIMIT: &str = "kindred.account.v1.Account/SetLimit";
 /// The method name in a proof for `OpenTicket`.
@@ -64,20 +66,20 @@ pub fn of_command(command: &Command, reference: Option<&[u8]>) -> Option<(&'stat
         Command::Register { account, device_key, device, .. } => {
             (METHOD_REGISTER, register(account, device_key, device))
         }
+        Command::Join(it) => (METHOD_JOIN, join(&it.account, &it.device_key, &it.device, it.session_lifetime_ms)),
         Command::SetLimit { account, limit } => (METHOD_SET_LIMIT, set_limit(account, *limit)),
-        Command::Open { device_key, requester, method, .. } => {
+        Command::Open { device_key, requester, method, session_lifetime_ms, .. } => {
             let replaced = reference.map(String::from_utf8_lossy).filter(|signed| *signed != requester.location);
             let replaced =
                 replaced.map(|signed| Requester { device: requester.device.clone(), location: signed.into() });
             let signed = replaced.as_ref().unwrap_or(requester);
-            match method {
-                Method::Qr => (METHOD_OPEN, open(device_key, signed)),
-                Method::Code { account, .. } => (METHOD_OPEN, open_code(device_key, signed, account)),
-            }
+            (METHOD_OPEN, open_with_lifetime(device_key, signed, method, *session_lifetime_ms))
         }
         Command::Scan { .. } => (METHOD_SCAN, scan(reference?)),
         Command::ScanCode { .. } => (METHOD_SCAN, scan_code(&Code::from_letters(reference?)?)),
-        Command::Approve { approval, number, .. } => (METHOD_APPROVE, approve_with(approval, *number)),
+        Command::Approve { approval, number, session_lifetime_ms, .. } => {
+            (METHOD_APPROVE, approve_with_lifetime(KeyType::Ed25519, approval, *number, *session_lifetime_ms))
+        }
         Command::Deny { ticket } => (METHOD_DENY, deny(ticket)),
         Command::Cancel { ticket } => (METHOD_CANCEL, cancel(ticket)),
         Command::Unlink { account, session } | Command::Suspend { account, session, .. } => {
@@ -102,6 +104,7 @@ pub fn of_command(command: &Command, reference: Option<&[u8]>) -> Option<(&'stat
         Command::Revoke { .. }
         | Command::ReportHandoffs(_)
         | Command::Lock { .. }
+        | Command::SetName { .. }
         | Command::Claim { .. }
         | Command::ConfirmClaim { .. }
         | Command::MarkDeleted { .. }
@@ -138,6 +141,12 @@ pub fn register(account: &AccountId, device_key: &PublicKey, device: &Device) ->
     with_device(Canonical::new(TAG_ARGUMENTS).bytes(account.as_bytes()).bytes(device_key.as_bytes()), device).digest()
 }
 
+/// Hashes the arguments of Join: those of [`register`], then the session's lifetime, even if it is 0.
+pub fn join(account: &AccountId, device_key: &PublicKey, device: &Device, session_lifetime_ms: u64) -> Digest {
+    let bytes = Canonical::new(TAG_ARGUMENTS).bytes(account.as_bytes()).bytes(device_key.as_bytes());
+    with_device(bytes, device).u64(session_lifetime_ms).digest()
+}
+
 /// Hashes the arguments of SetLimit.
 pub fn set_limit(account: &AccountId, limit: u32) -> Digest {
     Canonical::new(TAG_ARGUMENTS).bytes(account.as_bytes()).u64(u64::from(limit)).digest()
@@ -151,6 +160,23 @@ pub fn open(device_key: &PublicKey, requester: &Requester) -> Digest {
 /// Hashes the arguments of OpenTicket for a typed code: those of [`open`], the string `code`, the account.
 pub fn open_code(device_key: &PublicKey, requester: &Requester, account: &AccountId) -> Digest {
     open_fields(device_key, requester).bytes(b"code").bytes(account.as_bytes()).digest()
+}
+
+/// Hashes the same fields as [`open`] or [`open_code`], then the session's lifetime unless it is 0. A code without an
+/// account has an empty field in its place.
+pub fn open_with_lifetime(
+    device_key: &PublicKey,
+    requester: &Requester,
+    method: &Method,
+    session_lifetime_ms: u64,
+) -> Digest {
+    let bytes = open_fields(device_key, requester);
+    let bytes = match method {
+        Method::Qr => bytes,
+        Method::Code { account, .. } => bytes.bytes(b"code").bytes(account.as_bytes()),
+        Method::UnboundCode => bytes.bytes(b"code").option(None),
+    };
+    with_lifetime(bytes, session_lifetime_ms).digest()
 }
 
 fn open_fields(device_key: &PublicKey, requester: &Requester) -> Canonical {
@@ -182,12 +208,28 @@ pub fn approve_with(approval: &Approval, number: Option<MatchNumber>) -> Digest 
 /// Like [`approve_with`], for an approver with either type of key. A P-256 signature is hashed as an absent field, so
 /// that a retry which signs the approval again is the same request.
 pub fn approve_by(approver: KeyType, approval: &Approval, number: Option<MatchNumber>) -> Digest {
+    approve_with_lifetime(approver, approval, number, 0)
+}
+
+/// Hashes the same fields as [`approve_by`], then the session's lifetime unless it is 0.
+pub fn approve_with_lifetime(
+    approver: KeyType,
+    approval: &Approval,
+    number: Option<MatchNumber>,
+    session_lifetime_ms: u64,
+) -> Digest {
     let signature = approver.has_stable_signatures().then(|| approval.signature.as_bytes());
     let bytes = approval_fields(approval).option(signature);
-    match number {
-        Some(number) => bytes.bytes(number.to_string().as_bytes()).digest(),
-        None => bytes.digest(),
-    }
+    let bytes = match number {
+        Some(number) => bytes.bytes(number.to_string().as_bytes()),
+        None => bytes,
+    };
+    with_lifetime(bytes, session_lifetime_ms).digest()
+}
+
+/// A request without a lifetime keeps its released hash. One with a lifetime fails at a node that would ignore it.
+fn with_lifetime(bytes: Canonical, session_lifetime_ms: u64) -> Canonical {
+    if session_lifetime_ms == 0 { bytes } else { bytes.u64(session_lifetime_ms) }
 }
 
 fn approval_fields(approval: &Approval) -> Canonical {

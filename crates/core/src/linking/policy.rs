@@ -79,7 +79,7 @@ impl LinkingPolicy {
         }
         let (is_allowed, ttl_ms) = match method {
             Method::Qr => (self.allows_qr, self.qr_ticket_ttl_ms),
-            Method::Code { .. } => (self.allows_code, self.code_ticket_ttl_ms),
+            Method::Code { .. } | Method::UnboundCode => (self.allows_code, self.code_ticket_ttl_ms),
         };
         if !is_allowed {
             return Err(PolicyRefusal::MethodNotAllowed { allowed_methods: self.methods() });

@@ -37,6 +37,10 @@ impl TimeRebase {
         if session.quarantine_until_ms > 0 {
             session.quarantine_until_ms = self.deadline(session.quarantine_until_ms);
         }
+        if session.expires_at_ms > 0 {
+            // An overdue session must not be clamped to 0, which means no limit.
+            session.expires_at_ms = self.deadline(session.expires_at_ms).max(1);
+        }
         if let Some(idle) = self.idle {
             session.activity.seen_ms = preserve_age(session.activity.seen_ms, idle);
             session.activity.warned_ms = preserve_age(session.activity.warned_ms, idle);

@@ -38,10 +38,14 @@ pub struct Account {
     /// The latest account recovery, unless it completed or was cancelled. It may have expired or met an objection; see
     /// [`Account::pending_account_recovery`].
     pub account_recovery: Option<Box<AccountRecovery>>,
-    /// SignOutPrimary has left the account without a primary, so an account recovery does not wait.
+    /// SignOutPrimary or Join has left the account without a primary, so an account recovery does not wait.
     pub awaits_primary: bool,
     /// The leader's wall clock at the id's latest [revocation](crate::account::access); 0 if there was none.
     pub logins_revoked_wall_ms: u64,
+    /// The owner's [name](crate::account::name); empty if there is none.
+    pub name: String,
+    /// The leader's wall clock when a session last ended other than by expiry; 0 if none has at cluster version 4.
+    pub signed_out_wall_ms: u64,
 }
 
 impl Account {

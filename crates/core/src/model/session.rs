@@ -38,9 +38,9 @@ pub struct Session {
     pub linked_at_ms: u64,
     /// The leader's wall clock at the link. Informational only.
     pub linked_wall_ms: u64,
-    /// The session that approved the link; `None` for the primary.
+    /// The session that approved the link; `None` for the primary and after a Join.
     pub linked_by: Option<SessionId>,
-    /// The ticket that linked it; `None` for the primary.
+    /// The ticket that linked it; `None` for the primary and after a Join.
     pub ticket: Option<TicketId>,
     /// Linking policy in force at the link.
     pub policy_version: u64,
@@ -57,6 +57,13 @@ pub struct Session {
     pub status_index: u64,
     /// The device's latest gateway connection; `None` if no gateway has reported one.
     pub connection: Option<Connection>,
+    /// Whether the device [joined](crate::account::join) by a login.
+    pub joined: bool,
+    /// The [lifetime](crate::account::lifetime) that the session was given; 0 for no limit.
+    pub lifetime_ms: u64,
+    /// Shard time at which that ends; 0 for no limit. It is not derived from `linked_at_ms`, which a move to a younger
+    /// shard clamps.
+    pub expires_at_ms: u64,
 }
 
 impl Session {
@@ -97,10 +104,12 @@ pub enum EndReason {
     CredentialCompromised,
     /// The companion stayed idle after its owner was warned.
     CompanionIdle,
+    /// Its lifetime has passed. The public enum is closed, so clients and the set digest see a `SelfLogout`.
+    SessionExpired,
 }
 
 impl EndReason {
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::UserUnlinkedFromPrimary,
         Self::UserUnlinkedFromSibling,
         Self::SelfLogout,
@@ -111,6 +120,7 @@ impl EndReason {
         Self::AccountDeleted,
         Self::CredentialCompromised,
         Self::CompanionIdle,
+        Self::SessionExpired,
     ];
 }
 

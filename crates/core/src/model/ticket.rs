@@ -17,6 +17,8 @@ pub enum Method {
         /// Failed attempts, initially 0. At [`Ticket::code_tries_max`] the ticket is LOCKED.
         wrong_tries: u8,
     },
+    /// The companion shows a code that names no account. As with a QR code, the first scan binds the ticket (I54).
+    UnboundCode,
 }
 
 /// The device requesting a link, shown to the owner before approval.
@@ -80,6 +82,8 @@ pub struct Ticket {
     pub state: TicketState,
     /// `None` if the ticket was opened at cluster version 1. Changing them does not raise `version`.
     pub replies: Option<TicketReplies>,
+    /// The longest lifetime of the new session; 0 for no limit. The requester sets it, and the approval may lower it.
+    pub session_lifetime_ms: u64,
 }
 
 impl Ticket {
@@ -151,7 +155,7 @@ impl Method {
     pub(crate) fn default_ttl_ms(&self) -> u64 {
         match self {
             Self::Qr => QR_TICKET_TTL_MS,
-            Self::Code { .. } => CODE_TICKET_TTL_MS,
+            Self::Code { .. } | Self::UnboundCode => CODE_TICKET_TTL_MS,
         }
     }
 }

@@ -181,17 +181,18 @@ fn fill_leader_fields(
             *key = context.keys.active();
             *code_digest = match (&*method, &*terms, context.keys.active_key()) {
                 (Method::Code { account, .. }, Some(_), Some(key)) => Some(key.code(ticket).lookup_digest(account)),
+                (Method::UnboundCode, _, Some(key)) => Some(key.unbound_code(ticket).unbound_digest()),
                 _ => None,
             };
         }
         Command::ScanCode { ticket: id, attempt_digest, is_correct, .. } => {
             let Some(typed) = reference.and_then(Code::from_letters) else { return Ok(Ok(())) };
-            let ticket = ticket(view, id)?;
+            let Some(ticket) = ticket(view, id)? else { return Ok(Err(Rejection::TicketNotFound)) };
             // Without the key, the code can be neither checked nor recognized as a retry.
-            let Some(key) = ticket.as_ref().and_then(|ticket| context.keys.of(ticket)) else {
+            let Some(key) = context.keys.of(&ticket) else {
                 return Ok(Err(Rejection::TicketNotFound));
             };
-            (*attempt_digest, *is_correct) = (key.attempt_digest(id, &typed), key.code(id).matches(&typed));
+            (*attempt_digest, *is_correct) = (key.attempt_digest(id, &typed), key.code_of(&ticket).matches(&typed));
         }
         _ => {}
     }
@@ -239,8 +240,8 @@ fn verified_principal(
         Err(rejection) => return Ok(Err(rejection)),
     };
     let hash = match command {
-        Command::Approve { approval, number, .. } if !key.key_type().has_stable_signatures() => {
-            request_hash::approve_by(key.key_type(), approval, *number)
+        Command::Approve { approval, number, session_lifetime_ms, .. } if !key.key_type().has_stable_signatures() => {
+            request_hash::approve_with_lifetime(key.key_type(), approval, *number, *session_lifetime_ms)
         }
         _ => hash,
     };
@@ -382,9 +383,13 @@ fn session_key(
     Ok(tombstone.map(|tombstone| tombstone.session.device_key).ok_or(Rejection::ProofInvalid))
 }
 
-/// Whether this is a CODE ticket of the account.
+/// Whether this is a CODE ticket of the account, or of none.
 fn is_code_ticket_of(view: &dyn View, id: &TicketId, scanning: &AccountId) -> Result<bool, ReadError> {
-    let of_account = |t: Arc<Ticket>| matches!(&t.method, Method::Code { account, .. } if account == scanning);
+    let of_account = |t: Arc<Ticket>| match &t.method {
+        Method::Qr => false,
+        Method::Code { account, .. } => account == scanning,
+        Method::UnboundCode => true,
+    };
     Ok(ticket(view, id)?.is_some_and(of_account))
 }
 

@@ -4,6 +4,7 @@ use crate::account::access::Login;
 use crate::account::account_recovery::AccountRecoveryStep;
 use crate::account::bundle::Bundle;
 use crate::account::event_log::{HeldEvent, WebhookProgress};
+use crate::account::join::Join;
 use crate::account::suspension::SignedUnlink;
 use crate::cluster::registry::RegistryStep;
 use crate::code::{CodeLookup, MatchNumber};
@@ -66,7 +67,7 @@ pub type Envelope = Invocation;
 pub enum Principal {
     /// The cluster itself (Tick, AckEffects, Expire, Settle, DecideTicket by expiry, Claim, Link).
     Cluster,
-    /// A device key without a session (Open, Register, Cancel).
+    /// A device key without a session (Open, Register, Join, Cancel).
     Key(PublicKey),
     /// A live session of the account, authenticated by its device key.
     Session {
@@ -114,7 +115,7 @@ pub enum Command {
     SetLimit { account: AccountId, limit: u32 },
     /// Opens a ticket. The leader sets `key` to the ticket key from which the refs, code and watch secret are derived;
     /// it is `None` in older entries. `terms` is `None` at cluster version 1. For a CODE ticket with terms, the leader
-    /// also sets `code_digest` ([`crate::code::Code::lookup_digest`]).
+    /// also sets `code_digest` ([`crate::code::Code::lookup_digest`]), as it does for every unbound code.
     Open {
         ticket: TicketId,
         device_key: PublicKey,
@@ -124,13 +125,20 @@ pub enum Command {
         terms: Option<TicketTerms>,
         code_digest: Option<Digest>,
         context: Option<Box<RequesterContext>>,
+        session_lifetime_ms: u64,
     },
     /// Binds a ticket to the scanning account.
     Scan { ticket: TicketId, scan: Scan },
     /// Records the approval and sets [`crate::state_machine::state::Timer::Saga`], so that the ticket's shard leader
     /// completes the link if the frontend dies. `number` is the match number that the owner confirmed; see
     /// [`crate::model::Ticket::needs_number_match`].
-    Approve { ticket: TicketId, approval: Approval, envelope: Vec<u8>, number: Option<MatchNumber> },
+    Approve {
+        ticket: TicketId,
+        approval: Approval,
+        envelope: Vec<u8>,
+        number: Option<MatchNumber>,
+        session_lifetime_ms: u64,
+    },
     /// The owner rejects the link.
     Deny { ticket: TicketId },
     /// The companion abandons the ticket. An APPROVED ticket is left unchanged; it needs DecideTicket.
@@ -149,6 +157,7 @@ pub enum Command {
         approval: Approval,
         approver_key: Option<PublicKey>,
         companions_max: Option<u32>,
+        session_lifetime_ms: u64,
     },
     /// Cancels or expires an approved ticket at the account's shard, unless it already has an outcome.
     DecideTicket { account: AccountId, ticket: TicketId, decision: Decision },
@@ -235,6 +244,11 @@ pub enum Command {
     RevokeAccess { account: AccountId, end_companions: bool, set_version: u64 },
     /// Directory shard: voids the earlier logins of an id, or returns its entry if it has been claimed.
     RevokeUnclaimed { account: AccountId },
+    /// Adds a companion for a login, and creates the account if the id has none. Idempotent by device key: a key that
+    /// has had a session gets that session, its tombstone or its stub.
+    Join(Box<Join>),
+    /// Operator: sets the owner's name. An empty one removes it.
+    SetName { account: AccountId, name: String },
 }
 
 /// Why an approved ticket must not be linked.

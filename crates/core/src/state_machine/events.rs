@@ -169,6 +169,8 @@ pub(crate) fn of_change(before: &Account, change: &SetChange) -> impl Iterator<I
         let is_alike =
             |it: &Device| it.platform == session.device.platform && it.display_name == session.device.display_name;
         let lookalikes = before.sessions.iter().filter(|other| other.linked_by.is_some() && is_alike(&other.device));
+        // A device that is linked for a limited time is expected to link again.
+        let lookalikes = lookalikes.filter(|other| other.lifetime_ms == 0 && session.lifetime_ms == 0);
         Event::Linked(Box::new(Link {
             companion: Companion { account: before.id.clone(), session: session.id },
             device: unnamed(&session.device),

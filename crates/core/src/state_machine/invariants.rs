@@ -108,6 +108,9 @@ fn check_added(
     if session.seq < before.next_session_seq || session.seq >= after.next_session_seq {
         return Err(format!("session {} reuses seq {} (I4)", session.id, session.seq));
     }
+    if session.joined && (session.role != Role::Companion || !change.ended.is_empty()) {
+        return Err(format!("the join of session {} did more than add a companion (I49)", session.id));
+    }
     let companions = after.sessions.iter().filter(|s| s.role == Role::Companion).count();
     if session.role == Role::Companion && u32::try_from(companions).is_ok_and(|n| n > after.companion_limit) {
         return Err(format!("session {} was linked over the limit (I8)", session.id));
@@ -127,6 +130,7 @@ pub fn check_records(before: &Account, after: &Account, named: Option<&SessionId
         record_version: before.record_version + 1,
         audit_trail: after.audit_trail.clone(),
         account_recovery: after.account_recovery.clone(),
+        name: after.name.clone(),
         ..without_sessions(before)
     };
     if without_sessions(after) != allowed || after.auth_epoch < before.auth_epoch {
@@ -204,7 +208,7 @@ pub fn check_transition(before: &TicketState, after: &TicketState) -> Result<(),
 /// Checks that failed attempts never exceed the limit and that the ticket is LOCKED exactly when they reach it.
 pub fn check_ticket(ticket: &Ticket) -> Result<(), String> {
     let used_up = match ticket.method {
-        Method::Qr => false,
+        Method::Qr | Method::UnboundCode => false,
         Method::Code { wrong_tries, .. } if wrong_tries > ticket.code_tries_max() => {
             return Err(format!("ticket {} has too many failed attempts: {wrong_tries}", ticket.id));
         }

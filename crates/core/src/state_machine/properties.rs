@@ -23,7 +23,7 @@ use crate::limits::HANDOFF_REFERENCE_BYTES_MAX;
 use crate::linking::LinkingStep;
 use crate::migration::account::MoveStep;
 use crate::migration::slots::SlotMigrationStep;
-use crate::model::Scan;
+use crate::model::{Method, Scan};
 use crate::mutant;
 use crate::state_machine::command::Command;
 use crate::state_machine::key_types::{has_p256_record, has_p256_session, is_p256};
@@ -75,13 +75,13 @@ pub enum Signer<'a> {
     None,
     /// A key that the command introduces.
     NewKey(&'a PublicKey),
-    /// A key without a session that wants to become the account's primary.
+    /// A key without a session that wants to become the primary of an existing account, or to join it.
     NewPrimary(&'a AccountId, &'a PublicKey),
     /// The key that opened the ticket.
     Requester(&'a TicketId),
     /// The session named in the scan, which must also present the ticket's current QR code.
     QrScanner(&'a TicketId, &'a Scan),
-    /// The session named in the scan, for a CODE ticket of its account.
+    /// The session named in the scan, for a CODE ticket of its account or of none.
     CodeScanner(&'a TicketId, &'a Scan),
     /// The session that scanned the ticket.
     Approver(&'a TicketId),
@@ -135,6 +135,14 @@ impl Command {
                 row(Home(account), StoredReply, A::Begin, S::NewKey(device_key), version, Routine, BASE)
                     .with_p256_key(is_p256(device_key))
             }
+            // Idempotent by device key, which is remembered after its session has ended.
+            Self::Join(join) => {
+                let key = &join.device_key;
+                let signer = if join.claim.is_some() { S::NewKey(key) } else { S::NewPrimary(&join.account, key) };
+                row(Home(&join.account), Idempotent, A::Join, signer, V::JOIN, Routine, BASE)
+            }
+            Self::SetName { account, .. } =>
+                row(Home(account), StoredReply, A::SetName, S::None, V::ACCOUNT_NAMES, Routine, BASE),
             Self::RevokeAccess { account, .. } =>
                 row(Home(account), StoredReply, A::RevokeAccess, S::None, V::ACCESS_REVOCATION, SignOut, BASE),
             Self::SetLimit { account, .. } =>
@@ -172,7 +180,8 @@ impl Command {
             // Idempotent by its claim, for as long as the account exists.
             Self::Install { bundle, .. } => {
                 let weight = bundle.size_estimate();
-                row(Home(&bundle.account.id), Idempotent, A::Install, S::None, V::INITIAL, Routine, weight)
+                let version = bundle.required_version();
+                row(Home(&bundle.account.id), Idempotent, A::Install, S::None, version, Routine, weight)
                     .with_p256_key(has_p256_session(&bundle.account.sessions, &bundle.tombstones))
             }
             // MoveHome handles redirects itself.
@@ -189,9 +198,11 @@ impl Command {
                 row(Account(account), Idempotent, A::Bookkeeping, S::None, V::INITIAL, Urgent, BASE),
 
             // The steps of a ticket that devices take.
-            Self::Open { ticket, device_key, terms, context, .. } => {
+            Self::Open { ticket, device_key, method, terms, context, session_lifetime_ms, .. } => {
                 let version = if terms.is_some() { V::LINKING_POLICY } else { V::INITIAL };
                 let version = if context.is_some() { V::REQUESTER_CONTEXT } else { version };
+                let version = if *method == Method::UnboundCode { V::UNBOUND_CODES } else { version };
+                let version = version.max(version_of_lifetime(*session_lifetime_ms));
                 row(Ticket(ticket), StoredReply, A::Begin, S::NewKey(device_key), version, Routine, BASE)
                     .with_p256_key(is_p256(device_key))
             }
@@ -204,9 +215,10 @@ impl Command {
             Self::ScanCode { ticket, scan, .. } =>
                 row(Ticket(ticket), StoredReply, A::Decide, S::CodeScanner(ticket, scan), V::INITIAL, Routine, BASE)
                     .with_p256_key(is_p256(&scan.approver_key)),
-            Self::Approve { ticket, envelope, .. } => {
+            Self::Approve { ticket, envelope, session_lifetime_ms, .. } => {
+                let version = version_of_lifetime(*session_lifetime_ms);
                 let weight = BASE + envelope.len();
-                row(Ticket(ticket), StoredReply, A::Decide, S::Approver(ticket), V::INITIAL, Routine, weight)
+                row(Ticket(ticket), StoredReply, A::Decide, S::Approver(ticket), version, Routine, weight)
             }
             Self::Deny { ticket } =>
                 row(Ticket(ticket), StoredReply, A::Decide, S::Approver(ticket), V::INITIAL, Routine, BASE),
@@ -215,8 +227,9 @@ impl Command {
 
             // The steps of a ticket that the cluster takes. They are idempotent by ticket, whose outcome is retained
             // far longer than a stored reply. `Action::Link` is checked against the approver when the link is applied.
-            Self::Link { device_key, approval, approver_key, companions_max, .. } => {
+            Self::Link { device_key, approval, approver_key, companions_max, session_lifetime_ms, .. } => {
                 let version = if companions_max.is_some() { V::LINKING_POLICY } else { V::INITIAL };
+                let version = version.max(version_of_lifetime(*session_lifetime_ms));
                 row(Home(&approval.account), Idempotent, A::Bookkeeping, S::None, version, Routine, BASE)
                     .with_p256_key(is_p256(device_key) || approver_key.iter().any(is_p256))
             }
@@ -333,6 +346,10 @@ fn of_account_recovery<'a>(account: &'a AccountId, step: &'a AccountRecoveryStep
 
 fn version_of(claim: &ClaimId) -> V {
     if claim.deleted_version().is_some() { V::ACCOUNT_LIFECYCLE } else { V::INITIAL }
+}
+
+fn version_of_lifetime(lifetime_ms: u64) -> V {
+    if lifetime_ms > 0 { V::SESSION_LIFETIMES } else { V::INITIAL }
 }
 
 fn of_handoff<'a>(account: &'a AccountId, step: &HandoffStep) -> Properties<'a> {

@@ -115,6 +115,9 @@ pub fn answer(view: &dyn View, keys: &TicketKeys, now_ms: u64, query: &Query) ->
             let latest = record!(Codes, view.get(&Key::Codes(id.clone()))?).and_then(|codes| codes.attached);
             Answer::Code(latest.map(|code| Box::new(code_answer(code, now_ms))))
         }
+        Query::UnboundCode(slot, digest) => {
+            Answer::CodeIndex(record!(CodeIndex, view.get(&Key::UnboundCode(*slot, *digest))?).map(|at| at.ticket))
+        }
         Query::CodeIndex(id, digest) => {
             Answer::CodeIndex(record!(CodeIndex, view.get(&Key::CodeIndex(id.clone(), *digest))?).map(|at| at.ticket))
         }
@@ -148,11 +151,11 @@ pub fn ticket_answer(ticket: Arc<Ticket>, keys: &TicketKeys, now_ms: u64) -> Tic
     let ticket_ttl_ms = ticket.deadline_ms.saturating_sub(now_ms);
     let (window, left_ms) = match ticket.method {
         Method::Qr => window(&ticket, now_ms),
-        Method::Code { .. } => (0, ticket_ttl_ms),
+        Method::Code { .. } | Method::UnboundCode => (0, ticket_ttl_ms),
     };
     let (reference, watch_secret) = match (keys.of(&ticket), &ticket.method) {
         (Some(key), Method::Qr) => (key.reference(&ticket.id, window), key.watch_secret(&ticket.id)),
-        (Some(key), Method::Code { .. }) => (key.code(&ticket.id).letters().to_vec(), key.watch_secret(&ticket.id)),
+        (Some(key), _) => (key.code_of(&ticket).letters().to_vec(), key.watch_secret(&ticket.id)),
         (None, _) => (Vec::new(), Digest([0; 32])),
     };
     TicketAnswer {
@@ -260,6 +263,8 @@ pub enum Query {
     Code(AccountId),
     /// The ticket of the account's code with this lookup digest. Answered even if the account has migrated away.
     CodeIndex(AccountId, Digest),
+    /// The ticket of a code that names no account. Returns [`Answer::CodeIndex`]. Needs cluster version 4.
+    UnboundCode(Slot, Digest),
     /// A page of accounts in id order, starting after the given id.
     Export(Option<AccountId>),
     /// A page of account summaries in id order. Needs cluster version 2.
@@ -440,6 +445,7 @@ impl Query {
     pub fn slot(&self) -> Option<Slot> {
         match self {
             Self::Ticket(ticket) => Some(ticket.slot()),
+            Self::UnboundCode(slot, _) => Some(*slot),
             Self::Directory(account) | Self::Suspensions(account) | Self::CodeIndex(account, _) => Some(account.slot()),
             _ => self.account().map(AccountId::slot),
         }

@@ -57,6 +57,8 @@ pub enum Key {
     /// The ticket of the account's code with this lookup digest. An account migration leaves these behind, because
     /// anyone can create them and could otherwise make the account too large to migrate.
     CodeIndex(AccountId, Digest),
+    /// The ticket of a code that names no account, in the ticket's own slot.
+    UnboundCode(Slot, Digest),
     /// Metadata shard only: the keys of all regions.
     RegionKeys,
     /// The revocations and suspensions of one log entry, by log index; kept for `REVOCATION_TTL_MS`.
@@ -109,6 +111,7 @@ impl Key {
             | Self::LoginsRevoked(_)
             | Self::HeldEvent(..)
             | Self::CodeIndex(..)
+            | Self::UnboundCode(..)
             | Self::RegionKeys
             | Self::Revoked(_)
             | Self::Registry
@@ -147,8 +150,11 @@ pub enum Timer {
     TombstoneAgeing(AccountId, SessionId),
     /// Reduces a deleted account's tombstones to stubs, one batch per Tick.
     Erasure(AccountId),
+    /// Ends a session whose lifetime has passed.
+    SessionExpiry(AccountId, SessionId),
     CodesRemoval(AccountId),
     CodeIndexRemoval(AccountId, Digest),
+    UnboundCodeRemoval(Slot, Digest),
     /// Removes the revocation batch of this log index.
     RevokedRemoval(u64),
     /// Removes a replayed revocation once no token of the session can be valid.
@@ -184,6 +190,7 @@ impl Timer {
             | Self::TicketExpiry(_)
             | Self::TombstoneAgeing(..)
             | Self::Erasure(_)
+            | Self::SessionExpiry(..)
             | Self::Handoff(..)
             | Self::HandoffStall(..)
             | Self::Suspension(..) => None,
@@ -193,6 +200,7 @@ impl Timer {
             Self::OutcomeRemoval(account, ticket) => Some(Key::Outcome(account.clone(), *ticket)),
             Self::CodesRemoval(account) => Some(Key::Codes(account.clone())),
             Self::CodeIndexRemoval(account, digest) => Some(Key::CodeIndex(account.clone(), *digest)),
+            Self::UnboundCodeRemoval(slot, digest) => Some(Key::UnboundCode(*slot, *digest)),
             Self::RevokedRemoval(log_index) => Some(Key::Revoked(*log_index)),
             Self::ForgottenRemoval(session) => Some(Key::Replayed(*session)),
             Self::EventsRemoval(number) => Some(Key::Events(*number)),
@@ -251,6 +259,7 @@ pub enum Record {
     Stub(Stub),
     Deleted(Deletion),
     Codes(Codes),
+    /// Stored under [`Key::CodeIndex`] or [`Key::UnboundCode`].
     CodeIndex(CodeIndex),
     RegionKeys(RegionKeys),
     Revoked(RevocationBatch),
@@ -458,6 +467,7 @@ impl Key {
     pub fn slot(&self) -> Option<Slot> {
         match self {
             Self::Ticket(ticket) | Self::TicketReply(ticket, _) => Some(ticket.slot()),
+            Self::UnboundCode(slot, _) => Some(*slot),
             Self::Directory(account)
             | Self::Deleted(account)
             | Self::LoginsRevoked(account)

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use kindred_core::account::access::{Login, TokenFloor};
 use kindred_core::account::account_recovery::{AccountRecovery, AccountRecoveryStep};
 use kindred_core::account::bundle::Bundle;
+use kindred_core::account::join::Join;
 use kindred_core::account::suspension::{SignedUnlink, Suspension};
 use kindred_core::id::{AccountId, Digest, SessionId, TicketId};
 use kindred_core::model::{
@@ -22,8 +23,12 @@ struct_codec! {
     DirectoryEntry = DirectoryEntry { account, claim, home, state, logins_revoked_wall_ms }
     Session = Session {
         id, seq, device_key, role, device, linked_at_ms, linked_wall_ms, linked_by, ticket, policy_version,
-        key_generation, record_version, quarantine_until_ms, pinned, status_index, connection,
-        activity: Activity { seen_ms, seen_wall_ms, warnings, warned_ms }
+        key_generation, record_version, quarantine_until_ms, pinned, status_index, connection, joined, lifetime_ms,
+        expires_at_ms, activity: Activity { seen_ms, seen_wall_ms, warnings, warned_ms }
+    }
+    Join = Join {
+        account, claim, home, device_key, device, login: fields!(login_age_ms, logins_revoked_wall_ms),
+        session_lifetime_ms, needs_approval, needs_primary, companions_max
     }
     Device = Device { platform, app_version, display_name }
     Connection = Connection { number, continues, gateway, since_wall_ms }
@@ -102,7 +107,7 @@ enum_codec! { Role = Role, "role of a session" { Primary, Companion } }
 enum_codec! {
     EndReason = EndReason, "reason of a tombstone" {
         UserUnlinkedFromPrimary, UserUnlinkedFromSibling, SelfLogout, LogoutOthers, ReplacedByLink, AdminRevoked,
-        PrimaryReplaced, AccountDeleted, CredentialCompromised, CompanionIdle,
+        PrimaryReplaced, AccountDeleted, CredentialCompromised, CompanionIdle, SessionExpired,
     }
 }
 
@@ -127,7 +132,7 @@ macro_rules! account_codec {
 account_codec! {
     id, home, home_epoch, auth_epoch, set_version, set_digest, next_session_seq, companion_limit, claim,
     registered_at_ms, locked_at_ms, record_version, audit_trail, account_recovery, awaits_primary,
-    logins_revoked_wall_ms,
+    logins_revoked_wall_ms, name, signed_out_wall_ms,
     migration: MigrationState { outbound, last_move, former_indexes }
 }
 
@@ -146,6 +151,8 @@ pub(super) fn encode_account(account: &Account) -> Bytes {
         account_recovery: take(&mut head.account_recovery),
         awaits_primary: take(&mut head.awaits_primary),
         logins_revoked_wall_ms: take(&mut head.logins_revoked_wall_ms),
+        name: take(&mut head.name),
+        signed_out_wall_ms: take(&mut head.signed_out_wall_ms),
         ..Default::default()
     };
     let as_field =

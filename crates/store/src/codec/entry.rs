@@ -30,18 +30,19 @@ oneof_codec! {
 
         // Tickets.
         Open {
-            ticket, device_key, method: fields!(method, code_account), requester, key, terms, code_digest, context
+            ticket, device_key, method: fields!(method, code_account), requester, key, terms, code_digest, context,
+            session_lifetime_ms
         } = Open,
         Scan { ticket, scan } = ScanTicket,
         ScanCode { ticket, scan, attempt_digest, is_correct } = ScanCode,
-        Approve { ticket, approval, envelope, number } = Approve,
+        Approve { ticket, approval, envelope, number, session_lifetime_ms } = Approve,
         Deny { ticket },
         Cancel { ticket },
         Expire { tickets } = Expire,
         Settle { ticket, outcome } = Settle,
 
         // Pairing, in the account's shard.
-        Link { ticket, device_key, device, approval, approver_key, companions_max } = Link,
+        Link { ticket, device_key, device, approval, approver_key, companions_max, session_lifetime_ms } = Link,
         DecideTicket { account, ticket, decision } = DecideTicket,
         AttachCode { account, ticket, requester, lookup } = AttachCode,
         HoldCode { account, ticket } = CodeOfAccount,
@@ -53,6 +54,8 @@ oneof_codec! {
         Register {
             account, claim, home, device_key, device, login: fields!(login_age_ms, logins_revoked_wall_ms)
         } = Register,
+        Join(join),
+        SetName { account, name } = SetName,
         Install { bundle, claim, home } = Install,
         SetLimit { account, limit } = SetLimit,
         Lock { account, locked } = Lock,

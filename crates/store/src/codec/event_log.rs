@@ -12,7 +12,7 @@ struct_codec! {
     EventPosition = EventPosition { number, wall_ms }
     EventBatch = EventBatch { position, previous, events }
     AccountEvent = AccountEvent { account, sequence, set_version, generation, kind }
-    SessionSummary = SessionSummary { id, role, device }
+    SessionSummary = SessionSummary { id, role, device, joined, lifetime_ms }
     EventPage = EventsAnswer { last, batches }
     WebhookProgress = WebhookProgress {
         version, cursor, saved_wall_ms, oldest_wall_ms, error, faults, held: fields!(last_held, set_aside, is_disabled)

@@ -40,6 +40,7 @@ oneof_codec! {
         Nonce(shard, nonce) = NonceQuery,
         Code(account),
         CodeIndex(account, digest) = CodeIndexQuery,
+        UnboundCode(slot, digest) = UnboundCodeQuery,
         Export(after) = ExportQuery,
         ListAccounts(selection),
         Reconcile(account, ClientView { set_version, set }) = ReconcileQuery,

@@ -240,7 +240,9 @@ pub fn decode_record(key: &Key, bytes: &Bytes) -> Result<Record, Malformed> {
             Record::LoginsRevoked(read::<pb::LoginsRevoked, _>(Kind::LoginsRevoked, bytes, "revoked logins")?)
         }
         Key::Codes(_) => Record::Codes(read::<pb::Codes, _>(Kind::Codes, bytes, "codes")?),
-        Key::CodeIndex(..) => Record::CodeIndex(read::<pb::CodeIndex, _>(Kind::CodeIndex, bytes, "code index")?),
+        Key::CodeIndex(..) | Key::UnboundCode(..) => {
+            Record::CodeIndex(read::<pb::CodeIndex, _>(Kind::CodeIndex, bytes, "code index")?)
+        }
         Key::RegionKeys => Record::RegionKeys(read::<pb::RegionKeys, _>(Kind::RegionKeys, bytes, "region keys")?),
         Key::Revoked(_) => Record::Revoked(read::<pb::RevocationBatch, _>(Kind::Revoked, bytes, "revoked sessions")?),
         Key::Registry => Record::Registry(read::<pb::Registry, _>(Kind::Registry, bytes, "nodes")?),

@@ -104,7 +104,8 @@ oneof_codec! {
 value_codec!(&'static str = String, |field| (*field).to_owned(), |field, _| Ok(known_field(&field)));
 
 /// Every field name that core uses in [`Rejection::InvalidRequest`].
-const FIELDS: [&str; 20] = [
+const FIELDS: [&str; 22] = [
+    "account_name",
     "app_version",
     "code",
     "command",
@@ -121,6 +122,7 @@ const FIELDS: [&str; 20] = [
     "ref",
     "region",
     "sealed",
+    "session_lifetime_ms",
     "shard",
     "size",
     "ticket",

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kindred_core::id::{
     AccountId, AccountRecoveryId, ClaimId, Digest, PublicKey, RegionIndex, RegionKeyId, RequestId, SessionId, ShardId,
-    Signature, TicketId,
+    Signature, Slot, TicketId,
 };
 
 use super::Malformed;
@@ -90,6 +90,7 @@ ids! {
 
 value_codec!(u8 = u32, |number| (*number).into(), |number, what| number.try_into().map_err(|_| Malformed(what)));
 value_codec!(ShardId = u32, |shard| shard.0, |shard, _| Ok(Self(shard)));
+value_codec!(Slot = u32, |slot| slot.0.into(), |slot, what| slot.try_into().map(Self).map_err(|_| Malformed(what)));
 value_codec!(RegionIndex = u32, |region| region.0.into(), |index, _| {
     index.try_into().map(Self).map_err(|_| Malformed("region index"))
 });

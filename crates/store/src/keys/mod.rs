@@ -30,6 +30,7 @@
 //! | 42 LoginsRevoked | account | revoked id, while it has no account | RevokeAccess, Delete, Register, Install |
 //! | 60 Codes | account | account id with a recent code | code notices, Delete, Tick |
 //! | 61 CodeIndex | account, code digest | typed code, until a minute after its deadline | AttachCode, Tick |
+//! | 62 UnboundCode | slot (u16), code digest | typed code without an account, as CodeIndex | Open, Tick |
 //! | 130 RegionKeys | none | cluster, in the metadata shard | RegionKeys |
 //! | 140 Revoked | log index (u64) | revoking entry, for `REVOCATION_TTL_MS` | sign-outs, suspensions, Tick |
 //! | 143 Registry | none | cluster, in the metadata shard | Registry |
@@ -53,7 +54,7 @@
 
 mod ranges;
 
-use kindred_core::id::{AccountId, Digest, RequestId, SessionId, ShardId, TicketId};
+use kindred_core::id::{AccountId, Digest, RequestId, SessionId, ShardId, Slot, TicketId};
 use kindred_core::state_machine::state::{Key, Timer};
 
 use crate::codec::{Kind, Malformed};
@@ -80,6 +81,7 @@ const DELETED: u8 = 41;
 const LOGINS_REVOKED: u8 = 42;
 const CODES: u8 = 60;
 const CODE_INDEX: u8 = 61;
+const UNBOUND_CODE: u8 = 62;
 const REGION_KEYS: u8 = 130;
 const REVOKED: u8 = 140;
 const REGISTRY: u8 = 143;
@@ -108,8 +110,10 @@ const REMOVALS: u8 = 7;
 const TICKET_EXPIRY: u8 = 8;
 const TOMBSTONE_AGEING: u8 = 40;
 const ERASURE: u8 = 41;
+const SESSION_EXPIRY: u8 = 42;
 const CODES_REMOVAL: u8 = 60;
 const CODE_INDEX_REMOVAL: u8 = 61;
+const UNBOUND_CODE_REMOVAL: u8 = 62;
 const REVOKED_REMOVAL: u8 = 140;
 const FORGOTTEN_REMOVAL: u8 = 190;
 const SUSPENSION: u8 = 230;
@@ -251,6 +255,7 @@ fn parse_key(reader: &mut KeyReader<'_>) -> Result<Key, Malformed> {
         KEY_INDEX => Key::KeyIndex(reader.account()?, Digest(reader.array()?)),
         CODES => Key::Codes(reader.account()?),
         CODE_INDEX => Key::CodeIndex(reader.account()?, Digest(reader.array()?)),
+        UNBOUND_CODE => Key::UnboundCode(reader.slot()?, Digest(reader.array()?)),
         REGION_KEYS => Key::RegionKeys,
         REVOKED => Key::Revoked(reader.u64()?),
         REGISTRY => Key::Registry,
@@ -323,6 +328,9 @@ fn push_record_key(out: &mut Vec<u8>, key: &Key) {
         Key::Deleted(account) => push_fields(out, DELETED, Some(account), &[]),
         Key::Codes(account) => push_fields(out, CODES, Some(account), &[]),
         Key::CodeIndex(account, digest) => push_fields(out, CODE_INDEX, Some(account), &[digest.as_bytes()]),
+        Key::UnboundCode(slot, digest) => {
+            push_fields(out, UNBOUND_CODE, None, &[&slot.0.to_be_bytes(), digest.as_bytes()])
+        }
         Key::StagedPayload(account) => push_fields(out, STAGED_PAYLOAD, Some(account), &[]),
         Key::Moved(account) => push_fields(out, MOVED, Some(account), &[]),
         Key::Suspensions(account) => push_fields(out, SUSPENSIONS, Some(account), &[]),
@@ -359,6 +367,12 @@ fn push_timer(out: &mut Vec<u8>, timer: &Timer) {
         Timer::CodesRemoval(account) => push_fields(out, CODES_REMOVAL, Some(account), &[]),
         Timer::CodeIndexRemoval(account, digest) => {
             push_fields(out, CODE_INDEX_REMOVAL, Some(account), &[digest.as_bytes()])
+        }
+        Timer::UnboundCodeRemoval(slot, digest) => {
+            push_fields(out, UNBOUND_CODE_REMOVAL, None, &[&slot.0.to_be_bytes(), digest.as_bytes()])
+        }
+        Timer::SessionExpiry(account, session) => {
+            push_fields(out, SESSION_EXPIRY, Some(account), &[session.as_bytes()])
         }
         Timer::RevokedRemoval(log_index) => push_fields(out, REVOKED_REMOVAL, None, &[&log_index.to_be_bytes()]),
         Timer::ForgottenRemoval(session) => push_fields(out, FORGOTTEN_REMOVAL, None, &[session.as_bytes()]),
@@ -425,6 +439,10 @@ impl KeyReader<'_> {
         self.array().map(u64::from_be_bytes)
     }
 
+    fn slot(&mut self) -> Result<Slot, Malformed> {
+        self.array().map(u16::from_be_bytes).map(Slot)
+    }
+
     fn account(&mut self) -> Result<AccountId, Malformed> {
         let mut id = Vec::with_capacity(32);
         loop {
@@ -457,6 +475,8 @@ impl KeyReader<'_> {
             TICKET_EXPIRY => Timer::TicketExpiry(TicketId(self.array()?)),
             CODES_REMOVAL => Timer::CodesRemoval(self.account()?),
             CODE_INDEX_REMOVAL => Timer::CodeIndexRemoval(self.account()?, Digest(self.array()?)),
+            UNBOUND_CODE_REMOVAL => Timer::UnboundCodeRemoval(self.slot()?, Digest(self.array()?)),
+            SESSION_EXPIRY => Timer::SessionExpiry(self.account()?, SessionId(self.array()?)),
             REVOKED_REMOVAL => Timer::RevokedRemoval(self.u64()?),
             FORGOTTEN_REMOVAL => Timer::ForgottenRemoval(SessionId(self.array()?)),
             SUSPENSION => Timer::Suspension(self.account()?, SessionId(self.array()?)),

@@ -152,6 +152,8 @@ fn commands() -> Vec<Command> {
         version_3_commands(),
         crate::access::commands(),
         crate::incidents::commands(),
+        crate::logins::commands(),
+        version_4_imports(),
         steps,
     ]
     .concat()
@@ -187,6 +189,16 @@ fn version_3_commands() -> Vec<Command> {
             login_age_ms: 1,
         }),
         Command::SaveWebhook { name: "n".repeat(32), progress },
+    ]
+}
+
+fn version_4_imports() -> Vec<Command> {
+    let with = |session: Session| install(Account { sessions: vec![session.into()], ..samples::account() }, Vec::new());
+    vec![
+        with(Session { joined: true, ..samples::session(2) }),
+        with(Session { lifetime_ms: 1, expires_at_ms: 2, ..samples::session(2) }),
+        install(Account { name: "Ann".into(), ..samples::account() }, Vec::new()),
+        install(samples::account(), vec![Tombstone { reason: EndReason::SessionExpired, ..samples::tombstone(2) }]),
     ]
 }
 
@@ -230,6 +242,7 @@ fn with_device_key(device_key: PublicKey) -> Vec<Command> {
             terms: None,
             code_digest: None,
             context: None,
+            session_lifetime_ms: 0,
         },
         Command::Scan { ticket: TICKET, scan: scan() },
         Command::ScanCode { ticket: TICKET, scan: scan(), attempt_digest: Digest([2; 32]), is_correct: true },
@@ -253,7 +266,7 @@ fn with_device_key(device_key: PublicKey) -> Vec<Command> {
 fn link(device_key: PublicKey, approver_key: Option<PublicKey>, companions_max: Option<u32>) -> Command {
     let device = samples::session(1).device;
     let approval = samples::approval(ApprovalKind::Link);
-    Command::Link { ticket: TICKET, device_key, device, approval, approver_key, companions_max }
+    Command::Link { ticket: TICKET, device_key, device, approval, approver_key, companions_max, session_lifetime_ms: 0 }
 }
 
 fn install(account: Account, tombstones: Vec<Tombstone>) -> Command {
@@ -301,6 +314,7 @@ fn ticket_commands() -> Vec<Command> {
             terms,
             code_digest,
             context: None,
+            session_lifetime_ms: 0,
         },
         crate::requester_context::open(),
         Command::Scan { ticket, scan: Scan { location: Some("Ghent".into()), ..samples::scan() } },

@@ -1,4 +1,4 @@
-use kindred_core::id::{AccountId, Digest, RequestId, SessionId, ShardId, TicketId};
+use kindred_core::id::{AccountId, Digest, RequestId, SessionId, ShardId, Slot, TicketId};
 use kindred_core::state_machine::state::{Key, Timer};
 use kindred_store::keys::{self, MetaKey};
 
@@ -19,7 +19,8 @@ fn key(random: &mut Random) -> Key {
     let ticket = TicketId(id(random));
     let request = RequestId(id(random));
     let account = account(random);
-    match random.below(26) {
+    let slot = Slot([0, 255, 256][random.below(3)]);
+    match random.below(27) {
         0 => Key::Shard,
         1 => Key::Directory(account),
         2 => Key::Account(account),
@@ -31,7 +32,9 @@ fn key(random: &mut Random) -> Key {
         8 => Key::TicketReply(ticket, request),
         9 => Key::Timer(
             number,
-            match random.below(16) {
+            match random.below(18) {
+                17 => Timer::UnboundCodeRemoval(slot, Digest(id(random))),
+                16 => Timer::SessionExpiry(account, SessionId(id(random))),
                 15 => Timer::EventsRemoval(number),
                 14 => Timer::HandoffStall(account, SessionId(id(random))),
                 13 => Timer::TicketExpiry(ticket),
@@ -65,6 +68,7 @@ fn key(random: &mut Random) -> Key {
         22 => Key::Map,
         23 => Key::LoginsRevoked(account),
         24 => Key::HeldEvent(Digest(id(random)), number),
+        25 => Key::UnboundCode(slot, Digest(id(random))),
         _ => Key::KeyIndex(account, Digest(id(random))),
     }
 }

@@ -24,6 +24,7 @@ mod incidents;
 mod key_types;
 mod keys;
 mod log_writer;
+mod logins;
 mod region_keys;
 mod registry;
 mod remaining_fields;

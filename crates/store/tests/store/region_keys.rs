@@ -61,6 +61,7 @@ fn commands() -> Vec<Command> {
         terms: None,
         code_digest: None,
         context: None,
+        session_lifetime_ms: 0,
     };
     steps().map(Command::RegionKeys).into_iter().chain([open]).collect()
 }

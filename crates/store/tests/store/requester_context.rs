@@ -18,7 +18,17 @@ fn ticket() -> Ticket {
 
 pub fn open() -> Command {
     let Ticket { id: ticket, device_key, method, requester, context, .. } = ticket();
-    Command::Open { ticket, device_key, method, requester, key: None, terms: None, code_digest: None, context }
+    Command::Open {
+        ticket,
+        device_key,
+        method,
+        requester,
+        key: None,
+        terms: None,
+        code_digest: None,
+        context,
+        session_lifetime_ms: 0,
+    }
 }
 
 #[test]

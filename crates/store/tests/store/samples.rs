@@ -48,6 +48,9 @@ pub fn session(n: u8) -> Session {
         activity: Default::default(),
         status_index: 0,
         connection: None,
+        joined: false,
+        lifetime_ms: 0,
+        expires_at_ms: 0,
     }
 }
 
@@ -75,6 +78,8 @@ pub fn account() -> Account {
         account_recovery: None,
         awaits_primary: false,
         logins_revoked_wall_ms: 0,
+        name: String::new(),
+        signed_out_wall_ms: 0,
     }
 }
 
@@ -160,6 +165,7 @@ pub fn ticket(state: TicketState) -> Ticket {
         version: 6,
         replies: None,
         state,
+        session_lifetime_ms: 0,
     }
 }
 
@@ -440,9 +446,16 @@ pub fn commands() -> Vec<Command> {
             terms: None,
             code_digest: None,
             context: None,
+            session_lifetime_ms: 0,
         },
         Command::Scan { ticket, scan: scan() },
-        Command::Approve { ticket, approval: approval(ApprovalKind::Link), envelope: vec![1, 2], number: None },
+        Command::Approve {
+            ticket,
+            approval: approval(ApprovalKind::Link),
+            envelope: vec![1, 2],
+            number: None,
+            session_lifetime_ms: 0,
+        },
         Command::Deny { ticket },
         Command::Cancel { ticket },
         Command::Expire { tickets: vec![ticket, TicketId([2; 16])] },
@@ -454,6 +467,7 @@ pub fn commands() -> Vec<Command> {
             approval: approval(ApprovalKind::LinkReplacing(SessionId([8; 16]))),
             approver_key: None,
             companions_max: None,
+            session_lifetime_ms: 0,
         },
         Command::DecideTicket { account: account.clone(), ticket, decision: Decision::Cancelled },
         Command::Unlink { account: account.clone(), session: SessionId([4; 16]) },
@@ -493,6 +507,7 @@ fn later_commands() -> Vec<Command> {
             approval: approval(ApprovalKind::Link),
             approver_key: Some(PublicKey::ed25519([6; 32])),
             companions_max: None,
+            session_lifetime_ms: 0,
         },
     ]
 }

@@ -75,6 +75,7 @@ fn commands() -> Vec<Command> {
             terms: terms(StepUp::Always),
             code_digest: Some(DIGEST),
             context: None,
+            session_lifetime_ms: 0,
         },
         Command::Scan { ticket: TICKET, scan: located_scan() },
         Command::Link {
@@ -84,6 +85,7 @@ fn commands() -> Vec<Command> {
             approval: samples::approval(ApprovalKind::Link),
             approver_key: None,
             companions_max: Some(3),
+            session_lifetime_ms: 0,
         },
         Command::AttachCode { account: account_id(), ticket: TICKET, requester, lookup: LOOKUP },
     ]

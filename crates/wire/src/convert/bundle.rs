@@ -2,8 +2,10 @@
 
 use kindred_core::account::bundle::Bundle;
 use kindred_core::id::{AccountId, ClaimId, Digest, RegionIndex, RequestId, SessionId, TicketId};
+use kindred_core::limits::LABEL_BYTES_MAX;
 use kindred_core::model::{Account, Activity, Actor, EndReason, MigrationState, Role, Session, Stub, Tombstone};
 
+use crate::caller::SHOWN_SUFFIX;
 use crate::convert::{
     self, Decoded, Invalid, account_id, decode_device, decode_receipt, device_key, digest, optional, raw, request_id,
     session_id, ticket_id,
@@ -45,6 +47,7 @@ pub fn bundle(bundle: &Bundle, home_region: String) -> admin::AccountBundle {
         shard_time_ms: bundle.time_ms,
         idle_clock_ms: bundle.idle_ms,
         key_marks: key_marks.collect(),
+        account_name: account.name.clone(),
     }
 }
 
@@ -84,6 +87,8 @@ pub fn decode_bundle(bundle: admin::AccountBundle, home: RegionIndex) -> Decoded
             account_recovery: None,
             awaits_primary: false,
             logins_revoked_wall_ms: 0,
+            name: convert::decode_account_name(&bundle.account_name)?,
+            signed_out_wall_ms: 0,
         },
         stubs: stubs.into_iter().map(decode_stub).collect::<Decoded<_>>()?,
         tombstones: tombstones.into_iter().map(decode_tombstone).collect::<Decoded<_>>()?,
@@ -121,12 +126,15 @@ pub fn decode_session(record: session::SessionRecord) -> Decoded<Session> {
         },
         status_index: 0,
         connection: None,
+        joined: record.joined,
+        lifetime_ms: record.lifetime_ms,
+        expires_at_ms: record.expires_at_ms,
     })
 }
 
 /// Decodes the id, sequence number, reason and log index of an ended session. The status index is set to 0.
 pub fn decode_stub(stub: session::Tombstone) -> Decoded<Stub> {
-    let reason = decode_end_reason(stub.reason())?;
+    let reason = reason_of(&stub)?;
     let session = stub.session.unwrap_or_default();
     Ok(Stub {
         session: session_id(&session.session, "tombstone.session")?,
@@ -140,13 +148,15 @@ pub fn decode_stub(stub: session::Tombstone) -> Decoded<Stub> {
 /// Decodes a full tombstone, which must have a session, a reason and an actor.
 pub fn decode_tombstone(tombstone: session::Tombstone) -> Decoded<Tombstone> {
     use session::tombstone::Actor as PbActor;
-    let reason = decode_end_reason(tombstone.reason())?;
+    let reason = reason_of(&tombstone)?;
     Ok(Tombstone {
         session: decode_session(tombstone.session.ok_or(Invalid("tombstone.session"))?)?,
         reason,
         actor: match tombstone.actor.ok_or(Invalid("tombstone.actor"))? {
             PbActor::ActorSession(id) => Actor::Session(session_id(&id, "tombstone.actor_session")?),
-            PbActor::ActorOperator(name) if name.len() <= kindred_core::limits::LABEL_BYTES_MAX => {
+            PbActor::ActorOperator(name)
+                if name.strip_suffix(SHOWN_SUFFIX).unwrap_or(&name).len() <= LABEL_BYTES_MAX =>
+            {
                 Actor::Operator(name)
             }
             PbActor::ActorOperator(_) => return Err(Invalid("tombstone.actor_operator")),
@@ -159,6 +169,13 @@ pub fn decode_tombstone(tombstone: session::Tombstone) -> Decoded<Tombstone> {
         region: u16::try_from(tombstone.region).map(RegionIndex).map_err(|_| Invalid("tombstone.region"))?,
         policy_version: tombstone.policy_version,
     })
+}
+
+fn reason_of(tombstone: &session::Tombstone) -> Decoded<EndReason> {
+    match decode_end_reason(tombstone.reason())? {
+        EndReason::SelfLogout if tombstone.expired => Ok(EndReason::SessionExpired),
+        reason => Ok(reason),
+    }
 }
 
 /// Decodes why a session ended. An unspecified reason is invalid.
@@ -225,6 +242,38 @@ mod tests {
             activity: Activity { seen_ms: 8, seen_wall_ms: 9, warnings: n, warned_ms: 10 },
             status_index: 0,
             connection: None,
+            joined: n == 2,
+            lifetime_ms: 1_000 * u64::from(n - 1),
+            expires_at_ms: 1_002 * u64::from(n - 1),
+        }
+    }
+
+    #[test]
+    fn backend_reason_is_shown_only_on_request_and_survives_an_export() {
+        let code = "r".repeat(32);
+        let longest = format!("backend:{}:{code}:shown", "n".repeat(20));
+        for (actor, shown) in [
+            (longest.as_str(), code.as_str()),
+            ("backend:app:shown:shown", "shown"),
+            ("backend:app:shown", ""),
+            ("backend:app:fraud", ""),
+            ("ops:app:fraud:shown", ""),
+        ] {
+            let tombstone = Tombstone {
+                session: sample_session(2),
+                reason: EndReason::AdminRevoked,
+                actor: Actor::Operator(actor.into()),
+                command: RequestId([1; 16]),
+                log_index: 2,
+                set_version: 3,
+                at_ms: 4,
+                wall_ms: 5,
+                region: RegionIndex(0),
+                policy_version: 6,
+            };
+            let encoded = convert::tombstone(&tombstone);
+            assert_eq!(encoded.app_reason, shown, "{actor}");
+            assert_eq!(decode_tombstone(encoded), Ok(tombstone));
         }
     }
 
@@ -235,7 +284,7 @@ mod tests {
         let stub = Stub {
             session: SessionId([old; 16]),
             seq: old.into(),
-            reason: EndReason::SelfLogout,
+            reason: EndReason::SessionExpired,
             log_index: 8,
             status_index: 0,
         };
@@ -280,6 +329,8 @@ mod tests {
             account_recovery: None,
             awaits_primary: false,
             logins_revoked_wall_ms: 0,
+            name: "Ann".into(),
+            signed_out_wall_ms: 0,
         };
         let original = Bundle {
             account,

@@ -4,7 +4,7 @@ use kindred_core::account::event_log::{AccountEvent, EventKind, SessionSummary};
 use kindred_core::crypto::canonical::Canonical;
 use kindred_core::handoff::Side;
 use kindred_core::id::hex;
-use kindred_core::model::Actor;
+use kindred_core::model::{Actor, EndReason};
 
 use super::{device, end_reason, raw, role};
 use crate::pb::events::v1 as pb;
@@ -95,6 +95,7 @@ fn event_kind(kind: &EventKind) -> Kind {
         EventKind::SessionEnded { session, reason, actor } => Kind::SessionEnded(pb::SessionEnded {
             session: Some(summary(session)),
             reason: end_reason(*reason).into(),
+            expired: *reason == EndReason::SessionExpired,
             actor: Some(author(actor)),
         }),
         EventKind::PrimaryReplaced(primary) => Kind::PrimaryReplaced(summary(primary)),
@@ -126,7 +127,13 @@ fn event_kind(kind: &EventKind) -> Kind {
 
 fn summary(session: &SessionSummary) -> pb::EventSession {
     let id = raw(session.id.as_bytes());
-    pb::EventSession { id, role: role(session.role).into(), device: Some(device(&session.device)) }
+    pb::EventSession {
+        id,
+        role: role(session.role).into(),
+        device: Some(device(&session.device)),
+        joined: session.joined,
+        lifetime_ms: session.lifetime_ms,
+    }
 }
 
 fn author(actor: &Actor) -> pb::EventActor {

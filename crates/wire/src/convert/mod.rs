@@ -9,6 +9,7 @@ pub mod handoff;
 pub mod reconcile;
 
 use bytes::Bytes;
+use kindred_core::account::{lifetime, name};
 use kindred_core::code::{Code, MatchNumber};
 use kindred_core::crypto::canonical::DeviceProof;
 use kindred_core::id::{AccountId, Digest, KeyType, PublicKey, RequestId, SessionId, Signature, TicketId};
@@ -18,8 +19,12 @@ use kindred_core::model::{
     Stub, Tombstone,
 };
 
+use crate::caller::shown_reason;
 use crate::pasted;
 use crate::pb::{pairing::v1 as pairing, session::v1 as session};
+
+/// The name of the end reason that the protobuf enum lacks.
+pub const SESSION_EXPIRED: &str = "SESSION_EXPIRED";
 
 /// Longest text of a pairing code, including whatever was pasted with it.
 const PASTED_CODE_BYTES_MAX: usize = 256;
@@ -170,6 +175,7 @@ pub fn approval(approval: &Approval) -> pairing::Approval {
         envelope_hash: raw(approval.envelope_hash.as_bytes()),
         lifetime_ms: approval.lifetime_ms,
         signature: raw(approval.signature.as_bytes()),
+        session_lifetime_ms: 0,
     }
 }
 
@@ -184,14 +190,25 @@ pub fn decode_code(typed: &str) -> Decoded<Code> {
     Code::parse(pasted::clean(typed).trim_matches('_')).ok_or(Invalid("code"))
 }
 
-/// Decodes the pairing method, QR or typed code. `account` is required for a code and must be empty for QR.
+/// Decodes the pairing method, QR or typed code. `account` is optional for a code and must be empty for QR.
 pub fn decode_method(method: i32, account: &[u8]) -> Decoded<Method> {
     match pairing::Method::try_from(method) {
         Ok(pairing::Method::Unspecified | pairing::Method::Qr) if account.is_empty() => Ok(Method::Qr),
+        Ok(pairing::Method::Code) if account.is_empty() => Ok(Method::UnboundCode),
         Ok(pairing::Method::Code) => Ok(Method::Code { account: account_id(account, "account")?, wrong_tries: 0 }),
         Ok(_) => Err(Invalid("account")),
         Err(_) => Err(Invalid("method")),
     }
+}
+
+/// Checks the lifetime that a caller asks for a session. 0 stands for no limit.
+pub fn decode_lifetime(lifetime_ms: u64) -> Decoded<u64> {
+    if lifetime::is_valid(lifetime_ms) { Ok(lifetime_ms) } else { Err(Invalid("session_lifetime_ms")) }
+}
+
+/// Checks an account's display name. An empty one stands for none.
+pub fn decode_account_name(name: &str) -> Decoded<String> {
+    if name::is_valid(name) { Ok(name.to_owned()) } else { Err(Invalid("account_name")) }
 }
 
 /// Decodes the receipt of a link, which must be present. It does not verify the digest.
@@ -248,6 +265,9 @@ pub fn session(record: &Session) -> session::SessionRecord {
         seen_idle_ms: record.activity.seen_ms,
         warned_idle_ms: record.activity.warned_ms,
         connection: record.connection.as_ref().map(connection),
+        joined: record.joined,
+        lifetime_ms: record.lifetime_ms,
+        expires_at_ms: record.expires_at_ms,
     }
 }
 
@@ -257,12 +277,12 @@ pub fn connection(connection: &Connection) -> session::Connection {
     session::Connection { number, gateway, since_wall_ms }
 }
 
-/// Encodes why a session ended.
+/// Encodes why a session ended. The enum is closed, so an expiry is SELF_LOGOUT, and a separate field marks it.
 pub fn end_reason(reason: EndReason) -> session::EndReason {
     match reason {
         EndReason::UserUnlinkedFromPrimary => session::EndReason::UserUnlinkedFromPrimary,
         EndReason::UserUnlinkedFromSibling => session::EndReason::UserUnlinkedFromSibling,
-        EndReason::SelfLogout => session::EndReason::SelfLogout,
+        EndReason::SelfLogout | EndReason::SessionExpired => session::EndReason::SelfLogout,
         EndReason::LogoutOthers => session::EndReason::LogoutOthers,
         EndReason::ReplacedByLink => session::EndReason::ReplacedByLink,
         EndReason::AdminRevoked => session::EndReason::AdminRevoked,
@@ -270,6 +290,24 @@ pub fn end_reason(reason: EndReason) -> session::EndReason {
         EndReason::AccountDeleted => session::EndReason::AccountDeleted,
         EndReason::CredentialCompromised => session::EndReason::CredentialCompromised,
         EndReason::CompanionIdle => session::EndReason::CompanionIdle,
+    }
+}
+
+/// The name of a reason in events, metrics and tools.
+pub fn end_reason_name(reason: EndReason) -> &'static str {
+    if reason == EndReason::SessionExpired { SESSION_EXPIRED } else { end_reason(reason).as_str_name() }
+}
+
+/// Like [`end_reason_name`], for an encoded tombstone.
+pub fn tombstone_reason_name(tombstone: &session::Tombstone) -> &'static str {
+    if tombstone.expired { SESSION_EXPIRED } else { tombstone.reason().as_str_name() }
+}
+
+/// Like [`end_reason_advice`], but tells an expiry from a logout.
+pub fn tombstone_advice(tombstone: &session::Tombstone) -> &'static str {
+    match tombstone.expired {
+        true => "this device was linked for a limited time, which has passed; link it again",
+        false => end_reason_advice(tombstone.reason()),
     }
 }
 
@@ -311,6 +349,11 @@ pub fn tombstone(tombstone: &Tombstone) -> session::Tombstone {
         policy_version: tombstone.policy_version,
         at_ms: tombstone.at_ms,
         stub: false,
+        expired: tombstone.reason == EndReason::SessionExpired,
+        app_reason: match &tombstone.actor {
+            Actor::Operator(name) => shown_reason(name).unwrap_or_default().to_owned(),
+            Actor::Session(_) => String::new(),
+        },
     }
 }
 
@@ -325,6 +368,7 @@ pub fn stub(stub: &Stub) -> session::Tombstone {
         reason: end_reason(stub.reason).into(),
         log_index: stub.log_index,
         stub: true,
+        expired: stub.reason == EndReason::SessionExpired,
         ..session::Tombstone::default()
     }
 }

@@ -151,6 +151,9 @@ struct Payload<'a> {
     /// The account's `auth_epoch`, for verifiers that follow token floors.
     #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
     ae: Option<u64>,
+    /// The session's lifetime in ms, if it has one. Only [`is_temporary`] reads it.
+    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
+    lt: Option<u64>,
     /// The status list reference. Written but never parsed: Kindred's own verifiers do not use status lists.
     #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
     status: Option<Status>,
@@ -185,7 +188,7 @@ pub fn unsigned_with_role(claims: &Claims, role: Option<Role>, issuer: &str, key
     unsigned_with_account(claims, role, None, issuer, key)
 }
 
-/// Like [`unsigned_with_role`], with the account's generation and epoch.
+/// Like [`unsigned_with_role`], with the account's generation and epoch, and the session's lifetime.
 pub fn unsigned_with_account(
     claims: &Claims,
     role: Option<Role>,
@@ -210,6 +213,7 @@ pub fn unsigned_with_account(
         device_role: role.map(role_name),
         ag: account.map(Account::generation),
         ae: account.map(|account| account.auth_epoch),
+        lt: account.and_then(|it| it.session(&claims.session)).map(|it| it.lifetime_ms).filter(|ms| *ms > 0),
         status: claims.status.clone().map(|status_list| Status { status_list }),
     };
     compact(TYPE, &kid(&claims.region, key), &payload)
@@ -229,6 +233,11 @@ pub fn account_generation(token: &str) -> Option<u64> {
 /// The account's `auth_epoch`, like [`account_generation`].
 pub fn auth_epoch(token: &str) -> Option<u64> {
     number_claim(token, "ae")
+}
+
+/// Whether the session has a lifetime, from a token that the caller has verified.
+pub fn is_temporary(token: &str) -> bool {
+    number_claim(token, "lt").is_some()
 }
 
 fn number_claim(token: &str, name: &str) -> Option<u64> {

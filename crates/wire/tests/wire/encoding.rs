@@ -358,7 +358,7 @@ fn decoding_checks_limits_and_names_field() {
         assert_eq!(convert::decode_match_number(number), Err(convert::Invalid("number")), "{number}");
     }
     for (method, account, field) in
-        [(0, &b"ann"[..], "account"), (1, b"ann", "account"), (2, b"", "account"), (3, b"", "method")]
+        [(0, &b"ann"[..], "account"), (1, b"ann", "account"), (2, &[1; 65], "account"), (3, b"", "method")]
     {
         assert_eq!(convert::decode_method(method, account), Err(convert::Invalid(field)), "{method}");
     }

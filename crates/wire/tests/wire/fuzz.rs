@@ -133,7 +133,7 @@ fn field(number: u8, contents: &[u8]) -> Vec<u8> {
 #[test]
 fn empty_list_elements_use_proportional_memory() {
     // The codec's expansion limit, tripled for vector growth. The input bytes are shared, not copied.
-    let factor = 3 * 16;
+    let factor = 3 * 18;
     for (outer, inner) in (1..16_u8).flat_map(|outer| (1..16).map(move |inner| (outer, inner))) {
         let list = [inner << 3 | 2, 0].repeat(8_000);
         let nested = field(outer, &list);

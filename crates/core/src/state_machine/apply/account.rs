@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{Origin, StepResult, Tx};
 use crate::account::permissions::{self, Action, Permission};
-use crate::account::{event_log, set_digest};
+use crate::account::{event_log, join, set_digest};
 use crate::crypto::canonical::sha256;
 use crate::id::{AccountId, PublicKey, RequestId, SessionId};
 use crate::limits;
@@ -15,7 +15,7 @@ use crate::state_machine::command::{Invocation, Principal};
 use crate::state_machine::events;
 use crate::state_machine::invariants;
 use crate::state_machine::outcome::{Aggregate, Outcome};
-use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
+use crate::state_machine::state::{Key, ReadError, Record, Timer, key_hash, record};
 
 impl Tx<'_> {
     /// A copy of the account to change. Its sessions stay shared.
@@ -32,6 +32,24 @@ impl Tx<'_> {
 
     pub(crate) fn tombstone(&self, account: &AccountId, session: &SessionId) -> Result<Option<Tombstone>, ReadError> {
         Ok(record!(Tombstone, self.get(&Key::Tombstone(account.clone(), *session))?))
+    }
+
+    /// The account's tombstones that this entry has written so far.
+    pub(super) fn written_tombstones(&self, id: &AccountId) -> impl Iterator<Item = &Tombstone> {
+        let keys = Key::Tombstone(id.clone(), SessionId([0; 16]))..=Key::Tombstone(id.clone(), SessionId([0xFF; 16]));
+        self.writes.range(keys).filter_map(|(_, written)| record!(Tombstone, written.as_deref()))
+    }
+
+    /// The latest ended session with this device key. The view's index lacks those that this entry has ended.
+    pub(super) fn ended_by_key(&self, id: &AccountId, key: &PublicKey) -> Result<Option<SessionId>, ReadError> {
+        let indexed = self.writes.get(&Key::KeyIndex(id.clone(), key_hash(id, key)));
+        if let Some(Record::KeyIndex(session)) = indexed.and_then(Option::as_deref) {
+            return Ok(Some(*session));
+        }
+        match self.written_tombstones(id).filter(|it| it.session.device_key == *key).max_by_key(|it| it.set_version) {
+            Some(tombstone) => Ok(Some(tombstone.session.id)),
+            None => self.view.ended_by_key(id, key),
+        }
     }
 
     pub(super) fn unlink(&mut self, invocation: &Invocation, id: &AccountId, target: &SessionId) -> StepResult {
@@ -202,6 +220,9 @@ impl Tx<'_> {
             activity: self.seen_now(),
             status_index: self.next_status_index(),
             connection: None,
+            joined: false,
+            lifetime_ms: 0,
+            expires_at_ms: 0,
         }
     }
 
@@ -283,6 +304,11 @@ impl Tx<'_> {
         account.set_version += 1;
         mutant!(crate::mutants::replacing_bumps_twice(&mut account, &added, &ended));
         account.set_digest = set_digest::next(&before.set_digest, account.set_version, &added, &ended);
+        if self.is_version_4
+            && let Some(wall_ms) = join::latest_sign_out(&ended)
+        {
+            account.signed_out_wall_ms = wall_ms;
+        }
         let change = SetChange {
             version: account.set_version,
             digest: account.set_digest,
@@ -295,6 +321,7 @@ impl Tx<'_> {
         if let Err(violation) = invariants::check_change(before, &account, &change) {
             panic!("session-set invariant violated, stopping this replica: {violation}");
         }
+        self.update_expiry_timers(&account.id, &change);
         self.revoke(before, &change.ended);
         self.events.extend(events::of_change(before, &change));
         mutant! { if crate::mutants::replacement_without_events(&change) { return (account, Some(change)) } }

@@ -175,9 +175,11 @@ impl Tx<'_> {
 
     /// Deletes the account's records and leaves a forwarding record.
     fn release(&mut self, id: &AccountId, home_epoch: u64) -> StepResult {
-        let Some((_, outbound)) = self.outbound_move(id, home_epoch)?.filter(|(_, outbound)| outbound.is_fenced) else {
+        let Some((account, outbound)) = self.outbound_move(id, home_epoch)?.filter(|(_, outbound)| outbound.is_fenced)
+        else {
             return Ok(Ok(Outcome::Done));
         };
+        self.delete_expiry_timers(&account);
         self.delete_codes(id)?;
         let stored = self.view.account_records(id, usize::MAX)?.into_iter().map(|(key, _)| key);
         let written: Vec<_> = self.writes.keys().filter(|key| key.belongs_to() == Some(id)).cloned().collect();
@@ -225,6 +227,7 @@ impl Tx<'_> {
         for (key, record) in records {
             let record = match record {
                 Record::Account(account) => {
+                    self.set_expiry_timers(&account);
                     Record::Account(self.rehome(Arc::unwrap_or_clone(account), from, shard, home_epoch).into())
                 }
                 Record::Reply(stored) => Record::Reply(IdempotencyRecord { shard: stored.shard.or(shard), ..stored }),
@@ -289,6 +292,9 @@ impl Tx<'_> {
             (_, Record::Ticket(ticket)) => self.ticket_timer(ticket),
             (Key::CodeIndex(id, digest), Record::CodeIndex(entry)) => {
                 (entry.until_ms, Timer::CodeIndexRemoval(id.clone(), *digest))
+            }
+            (Key::UnboundCode(slot, digest), Record::CodeIndex(entry)) => {
+                (entry.until_ms, Timer::UnboundCodeRemoval(*slot, *digest))
             }
             (Key::Deleted(id), _) => (now_ms, Timer::Erasure(id.clone())),
             _ => return None,

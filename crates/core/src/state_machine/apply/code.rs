@@ -8,6 +8,8 @@
 //!
 //! These notifications may arrive late, twice or out of order. Regardless, at most one code is the account's latest and
 //! a closed code stays closed. A ticket with terms also gets an index entry, which no other ticket affects (I32).
+//!
+//! A code that names no account needs no notification. It encodes the ticket's slot, which also has its index entry.
 
 use super::ticket::rejection_for;
 use super::{StepResult, Tx};
@@ -36,6 +38,10 @@ impl Tx<'_> {
             return Ok(Err(Rejection::ProofInvalid));
         }
         let Some(ticket) = self.ticket(id)? else { return Ok(Err(Rejection::TicketNotFound)) };
+        if ticket.method == Method::UnboundCode {
+            // No attempt is counted, or any account could lock a stranger's ticket. Frontends limit the guesses.
+            return if is_correct { self.bind(ticket, scan) } else { Ok(Err(Rejection::TicketNotFound)) };
+        }
         if !matches!(&ticket.method, Method::Code { account, .. } if *account == scan.account) {
             return Ok(Err(Rejection::TicketNotFound));
         }
@@ -94,7 +100,8 @@ impl Tx<'_> {
         let Some(found) = self.shared_account(account)? else { return Ok(Err(Rejection::AccountNotFound)) };
         mutant!(let lookup = lookup.filter(|_| !crate::mutants::latest_code_displaces()));
         if let Some(lookup) = lookup {
-            self.index_code(account, ticket, CodeLookup { digest: found.code_index_digest(lookup.digest), ..lookup })?;
+            let key = Key::CodeIndex(account.clone(), found.code_index_digest(lookup.digest));
+            self.index_code(key, ticket, lookup.ttl_ms)?;
         }
         let mut codes = self.codes(account)?.unwrap_or_default();
         let known = codes.over.contains(ticket) || codes.attached.as_ref().is_some_and(|code| code.ticket == *ticket);
@@ -122,12 +129,14 @@ impl Tx<'_> {
 
     /// An existing entry stays: the notification is a repeat, or two tickets have the same code and the first keeps it.
     /// The entry outlives the deadline, so that a code typed too late is not counted against another ticket.
-    fn index_code(&mut self, account: &AccountId, ticket: &TicketId, lookup: CodeLookup) -> Result<(), ReadError> {
-        let key = Key::CodeIndex(account.clone(), lookup.digest);
+    pub(super) fn index_code(&mut self, key: Key, ticket: &TicketId, ttl_ms: u64) -> Result<(), ReadError> {
         if self.get(&key)?.is_none() {
-            let until_ms = self.now() + lookup.ttl_ms + UNSCANNED_TICKET_KEPT_MS;
-            self.put(key, Record::CodeIndex(CodeIndex { ticket: *ticket, until_ms }));
-            self.set_timer(until_ms, Timer::CodeIndexRemoval(account.clone(), lookup.digest));
+            let until_ms = self.now() + ttl_ms + UNSCANNED_TICKET_KEPT_MS;
+            let entry = Record::CodeIndex(CodeIndex { ticket: *ticket, until_ms });
+            if let Some((due_ms, timer)) = self.timer_for(&key, &entry) {
+                self.set_timer(due_ms, timer);
+            }
+            self.put(key, entry);
         }
         Ok(())
     }

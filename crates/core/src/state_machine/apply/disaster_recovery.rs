@@ -77,7 +77,7 @@ impl Tx<'_> {
     }
 
     /// Every epoch of this incarnation is at least its base, so only tokens from before the disaster are affected.
-    fn require_renewal(&mut self, id: &AccountId) -> Result<(), ReadError> {
+    pub(super) fn require_renewal(&mut self, id: &AccountId) -> Result<(), ReadError> {
         if self.is_in_repair_window() {
             // An imported account may have been through more incarnations than its shard.
             let counter = self.shared_account(id)?.map_or(self.log_index, |account| account.auth_epoch);

@@ -3,6 +3,7 @@
 
 use super::{StepResult, Tx};
 use crate::account::bundle::Bundle;
+use crate::account::join::latest_sign_out;
 use crate::disaster_recovery::incarnation::initial;
 use crate::id::ClaimId;
 use crate::limits::{INCARNATION_NUMBERS, OUTCOME_TTL_MS, TOMBSTONE_TTL_MS};
@@ -67,6 +68,7 @@ impl Tx<'_> {
             account_recovery: None,
             awaits_primary: false,
             logins_revoked_wall_ms,
+            signed_out_wall_ms: latest_sign_out(&tombstones).filter(|_| self.is_version_4).unwrap_or(0),
             home: self.region,
             home_epoch: account.home_epoch + 1,
             auth_epoch: initial(account.auth_epoch + 1, self.log_index),
@@ -80,6 +82,7 @@ impl Tx<'_> {
         if let Err(violation) = invariants::check_account(&account) {
             panic!("session-set invariant violated, stopping this replica: {violation}");
         }
+        self.set_expiry_timers(&account);
         let id = &account.id;
         for mut tombstone in tombstones {
             tombstone.session.status_index = 0;

@@ -3,6 +3,7 @@
 
 use super::ticket::check_policy_limit;
 use super::{Origin, StepResult, Tx};
+use crate::account::lifetime;
 use crate::account::permissions::{self, Action, Permission};
 use crate::crypto::canonical::sha256;
 use crate::id::{AccountId, PublicKey, RequestId, SessionId, TicketId};
@@ -25,12 +26,14 @@ struct Link<'a> {
     approval: &'a Approval,
     approver_key: Option<&'a PublicKey>,
     companions_max: Option<u32>,
+    session_lifetime_ms: u64,
 }
 
 impl Tx<'_> {
     /// Links an approved ticket's device, or refuses to, and records the outcome. A repeat returns that outcome.
     pub(super) fn link(&mut self, invocation: &Invocation) -> StepResult {
-        let Command::Link { ticket, device_key, device, approval, approver_key, companions_max } = &invocation.command
+        let Command::Link { ticket, device_key, device, approval, approver_key, companions_max, session_lifetime_ms } =
+            &invocation.command
         else {
             return Ok(Err(Rejection::InvalidRequest("command")));
         };
@@ -42,7 +45,9 @@ impl Tx<'_> {
         let origin = invocation.into();
         let approver_key = approver_key.as_ref();
         let companions_max = *companions_max;
-        let link = Link { origin, ticket, device_key, device, approval, approver_key, companions_max };
+        let session_lifetime_ms = *session_lifetime_ms;
+        let link =
+            Link { origin, ticket, device_key, device, approval, approver_key, companions_max, session_lifetime_ms };
         let outcome = match self.shared_account(&approval.account)? {
             Some(account) => self.link_undecided(&link, &account)?,
             None => TicketOutcome::Refused(Rejection::AccountNotFound),
@@ -79,6 +84,7 @@ impl Tx<'_> {
             approval,
             approver_key: Some(&scan.approver_key),
             companions_max: ticket.terms.as_ref().and_then(|terms| terms.companions_max),
+            session_lifetime_ms: ticket.session_lifetime_ms,
         };
         let outcome = self.link_undecided(&link, &account)?;
         if needs_record {
@@ -88,7 +94,7 @@ impl Tx<'_> {
     }
 
     fn link_undecided(&mut self, link: &Link<'_>, account: &Account) -> Result<TicketOutcome, ReadError> {
-        if let Some(reason) = self.lost_link(&account.id, link.ticket)? {
+        if let Some(reason) = self.lost_link(&account.id, link.ticket, Some(link.device_key))? {
             return Ok(TicketOutcome::Refused(reason));
         }
         Ok(self.try_link(link, account).map_or_else(TicketOutcome::Refused, TicketOutcome::Linked))
@@ -96,7 +102,12 @@ impl Tx<'_> {
 
     /// The refusal for a ticket that has linked a session although neither an outcome nor the ticket says so. That
     /// happens if the account left the ticket's shard and a disaster recovery then rolled that shard back.
-    fn lost_link(&self, id: &AccountId, ticket: &TicketId) -> Result<Option<Rejection>, ReadError> {
+    fn lost_link(
+        &self,
+        id: &AccountId,
+        ticket: &TicketId,
+        device_key: Option<&PublicKey>,
+    ) -> Result<Option<Rejection>, ReadError> {
         if !self.is_compact || !self.is_in_repair_window() {
             return Ok(None);
         }
@@ -105,10 +116,17 @@ impl Tx<'_> {
         if let Some(live) = account.live_sessions().find(|session| is_of_ticket(session)) {
             return Ok(Some(Rejection::DeviceKeyAlreadyLinked { session: live.id }));
         }
-        let stored = self.view.tombstones(id, usize::MAX)?;
-        let keys = Key::Tombstone(id.clone(), SessionId([0; 16]))..=Key::Tombstone(id.clone(), SessionId([0xFF; 16]));
-        let written = self.writes.range(keys).filter_map(|(_, written)| record!(Tombstone, written.as_deref()));
-        let has_ended = stored.iter().chain(written).any(|tombstone| is_of_ticket(&tombstone.session));
+        // The limit covers every account that is small enough to change its region. A larger one may have grown since,
+        // or moved with its slot, so the key's latest session is checked too.
+        let limit = if self.is_version_4 { limits::LOST_LINK_TOMBSTONES_MAX } else { usize::MAX };
+        let mut stored = self.view.tombstones(id, limit)?;
+        if stored.len() == limit
+            && let Some(key) = device_key
+            && let Some(session) = self.view.ended_by_key(id, key)?
+        {
+            stored.extend(self.tombstone(id, &session)?);
+        }
+        let has_ended = stored.iter().chain(self.written_tombstones(id)).any(|it| is_of_ticket(&it.session));
         Ok(has_ended.then_some(Rejection::TicketAlreadyUsed))
     }
 
@@ -118,7 +136,7 @@ impl Tx<'_> {
         if let Some(outcome) = decided {
             return Ok(Ok(Outcome::Decided(outcome)));
         }
-        let outcome = match (self.lost_link(account, ticket)?, decision) {
+        let outcome = match (self.lost_link(account, ticket, None)?, decision) {
             (Some(reason), _) => TicketOutcome::Refused(reason),
             (None, Decision::Cancelled) => TicketOutcome::Cancelled,
             (None, Decision::Expired) => TicketOutcome::Expired,
@@ -143,7 +161,8 @@ impl Tx<'_> {
     }
 
     fn try_link(&mut self, link: &Link<'_>, before: &Account) -> Result<Receipt, Rejection> {
-        let Link { origin, ticket, device_key, device, approval, approver_key, companions_max } = *link;
+        let Link { origin, ticket, device_key, device, approval, approver_key, companions_max, session_lifetime_ms } =
+            *link;
         let victim = check_link(before, approval, ticket, device_key, approver_key, self.now())?;
         mutant!(let victim = victim.or(crate::mutants::policy_limit_evicts(before, companions_max)));
         check_policy_limit(before, victim.map(|(victim, _)| victim), companions_max)?;
@@ -157,13 +176,17 @@ impl Tx<'_> {
             ended.push(self.new_tombstone(&account, session, reason, actor, origin));
         }
         mutant!(ended.extend(crate::mutants::relink_ends_platform(self, &mut account, device, approval, origin)));
+        let left_ms = before.session(&approval.approver).and_then(|approver| approver.time_left_ms(self.now()));
+        mutant!(let left_ms = left_ms.filter(|_| !crate::mutants::session_outlives_approver()));
+        // An overdue approver has 0 left, which would mean no limit (I52).
+        let lifetime_ms = lifetime::shorter(session_lifetime_ms, left_ms.map_or(0, |left_ms| left_ms.max(1)));
         let session = self.new_session(&mut account, origin, Role::Companion, *device_key);
         let session = Session {
             device: device.clone(),
             linked_by: Some(approval.approver),
             ticket: Some(*ticket),
             quarantine_until_ms: self.now() + limits::QUARANTINE_MS,
-            ..session
+            ..session.with_lifetime(lifetime_ms)
         };
         account.sessions.push(session.clone().into());
         let id = session.id;

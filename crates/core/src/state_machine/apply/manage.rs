@@ -1,9 +1,10 @@
-//! Account management: set limit, lock, pin, rotate a device key, replace or sign out the primary, delete.
+//! Account management: set limit or name, lock, pin, rotate a device key, replace or sign out the primary, delete.
 
 use super::account::actor_of;
 use super::{StepResult, Tx};
 use crate::account::access::TokenFloor;
 use crate::account::event_log::EventKind;
+use crate::account::name;
 use crate::account::permissions::{self, Action, Permission};
 use crate::id::{AccountId, PublicKey, SessionId};
 use crate::limits;
@@ -30,6 +31,20 @@ impl Tx<'_> {
             account.push_audit_event(self.audit_event(&before, invocation, AuditKind::Limit, limit.into(), None));
         }
         self.commit_records(&before, account, None);
+        Ok(Ok(Outcome::Done))
+    }
+
+    pub(super) fn set_name(&mut self, invocation: &Invocation, id: &AccountId, name: &str) -> StepResult {
+        let (before, _) = match self.authorize(invocation, id, None)? {
+            Ok(authorized) => authorized,
+            Err(rejection) => return Ok(Err(rejection)),
+        };
+        if !name::is_valid(name) {
+            return Ok(Err(Rejection::InvalidRequest("account_name")));
+        }
+        if name != before.name {
+            self.commit_records(&before, Account { name: name.to_owned(), ..before.clone() }, None);
+        }
         Ok(Ok(Outcome::Done))
     }
 

@@ -13,6 +13,8 @@ mod erase;
 mod event_log;
 mod handoff;
 mod import;
+mod join;
+mod lifetime;
 mod link;
 mod manage;
 mod region_keys;
@@ -123,6 +125,7 @@ pub fn link_command(ticket: &Ticket) -> Option<Invocation> {
             approval: approval.clone(),
             approver_key: Some(scan.approver_key),
             companions_max: ticket.terms.as_ref().and_then(|terms| terms.companions_max),
+            session_lifetime_ms: ticket.session_lifetime_ms,
         },
     })
 }
@@ -243,6 +246,8 @@ impl Tx<'_> {
             Command::Claim { account, claim, home } => self.claim(account, claim, *home),
             Command::ConfirmClaim { account, claim, home_epoch } => self.confirm_claim(account, claim, *home_epoch),
             Command::Register { .. } => self.register(invocation),
+            Command::Join(join) => self.join(invocation, join),
+            Command::SetName { account, name } => self.set_name(invocation, account, name),
             Command::SetLimit { account, limit } => self.set_limit(invocation, account, *limit),
             Command::Unlink { account, session } | Command::Revoke { account, session } => {
                 self.unlink(invocation, account, session)
@@ -306,7 +311,7 @@ impl Tx<'_> {
         }
     }
 
-    /// Removes expired records and expires compact tickets. For other tickets, the leader proposes Expire.
+    /// Removes expired records, and expires sessions and compact tickets. The leader proposes Expire for other tickets.
     fn tick(&mut self) -> StepResult {
         // The view still contains timers that this entry deleted. Firing one again could remove a record written since
         // under the same key, such as a new reply to a request whose old reply just expired.
@@ -314,8 +319,9 @@ impl Tx<'_> {
             timer.is_removal() && !self.writes.contains_key(&Key::Timer(due_ms, timer.clone()))
         })?;
         let mut removed = 0;
+        let mut expired = 0;
         for (due_ms, timer) in due {
-            if removed >= limits::TICK_REMOVALS_MAX {
+            if removed >= limits::TICK_REMOVALS_MAX || expired >= limits::TICK_EXPIRIES_MAX {
                 break;
             }
             let at = Key::Timer(due_ms, timer.clone());
@@ -323,6 +329,11 @@ impl Tx<'_> {
                 Timer::TombstoneAgeing(account, session) => {
                     removed += 1;
                     self.age_tombstone(account, session)?
+                }
+                Timer::SessionExpiry(account, session) => {
+                    expired += 1;
+                    self.on_session_expiry(account, session)?;
+                    true
                 }
                 Timer::Suspension(account, session) => {
                     removed += 1;

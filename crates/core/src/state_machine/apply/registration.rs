@@ -4,6 +4,7 @@ use super::{StepResult, Tx};
 use crate::account::access::Login;
 use crate::account::{reregistration, set_digest};
 use crate::disaster_recovery::incarnation;
+use crate::id::{AccountId, ClaimId};
 use crate::limits::{self, INCARNATION_NUMBERS};
 use crate::model::{Account, Deletion, Rejection, Role, Session, oversized_field};
 use crate::mutant;
@@ -25,19 +26,46 @@ impl Tx<'_> {
         if let Some(field) = oversized_field(device) {
             return Ok(Err(Rejection::InvalidRequest(field)));
         }
-        let deletion = record!(Deleted, self.get(&Key::Deleted(id.clone()))?);
-        if self.account(id)?.is_some() || deletion.map(|deletion| deletion.set_version) != claim.deleted_version() {
+        if !self.is_vacant(id, claim)? {
             return Ok(Err(Rejection::AccountExists));
         }
-        // A revocation in this region came after the claim, so it is later than the directory's.
-        let login = Login::new(login.age_ms, self.login_revocation(id)?.unwrap_or(login.revoked_wall_ms));
+        let login = self.first_login(id, login)?;
         if login.is_revoked(self.wall_ms) {
             return Ok(Err(Rejection::InvalidRequest("login")));
         }
+        let before = self.begin_account(id, claim, &login)?;
+        let mut account = before.clone();
+        let session = self.new_session(&mut account, invocation, Role::Primary, *device_key);
+        let session = Session { device: device.clone(), ..session };
+        let id = session.id;
+        account.sessions.push(session.clone().into());
+        let account = self.commit_set(&before, account, vec![session], Vec::new(), invocation.request);
+        Ok(Ok(Outcome::Registered { session: id, set_version: account.set_version }))
+    }
+
+    /// Whether the id has no account, and `claim` is the one for its next.
+    pub(super) fn is_vacant(&self, id: &AccountId, claim: &ClaimId) -> Result<bool, ReadError> {
+        let deletion = record!(Deleted, self.get(&Key::Deleted(id.clone()))?);
+        Ok(self.shared_account(id)?.is_none() && deletion.map(|it| it.set_version) == claim.deleted_version())
+    }
+
+    /// `login`, with the latest revocation of an id that has no account.
+    pub(super) fn first_login(&self, id: &AccountId, login: &Login) -> Result<Login, ReadError> {
+        // A revocation in this region came after the claim, so it is later than the directory's.
+        Ok(Login::new(login.age_ms, self.login_revocation(id)?.unwrap_or(login.revoked_wall_ms)))
+    }
+
+    /// Takes a vacant id, and returns its account without sessions. The caller must commit the first one.
+    pub(super) fn begin_account(
+        &mut self,
+        id: &AccountId,
+        claim: &ClaimId,
+        login: &Login,
+    ) -> Result<Account, ReadError> {
         self.take_login_revocation(id)?;
         let mut account = Account {
             id: id.clone(),
-            home: *home,
+            home: self.region,
             home_epoch: 1,
             auth_epoch: incarnation::initial(1, self.log_index),
             set_version: incarnation::initial(0, self.log_index),
@@ -54,18 +82,14 @@ impl Tx<'_> {
             account_recovery: None,
             awaits_primary: false,
             logins_revoked_wall_ms: login.revoked_wall_ms,
+            name: String::new(),
+            signed_out_wall_ms: 0,
         };
-        if let Some(deletion) = deletion {
+        if let Some(deletion) = record!(Deleted, self.get(&Key::Deleted(id.clone()))?) {
             self.succeed_deleted(&mut account, &deletion)?;
         }
-        let before = account.clone();
-        let session = self.new_session(&mut account, invocation, Role::Primary, *device_key);
-        let session = Session { device: device.clone(), ..session };
-        let id = session.id;
-        account.sessions.push(session.clone().into());
-        self.emit(Effect::ConfirmClaim { account: account.id.clone(), claim: *claim, home_epoch: account.home_epoch });
-        let account = self.commit_set(&before, account, vec![session], Vec::new(), invocation.request);
-        Ok(Ok(Outcome::Registered { session: id, set_version: account.set_version }))
+        self.emit(Effect::ConfirmClaim { account: id.clone(), claim: *claim, home_epoch: account.home_epoch });
+        Ok(account)
     }
 
     /// Replaces the deletion record, and moves the counters of the new `account` past those of the deleted one.

@@ -168,16 +168,23 @@ fn fingerprint(invocation: &Invocation) -> Digest {
             .bytes(claim.as_bytes())
             .digest(),
         Command::SetLimit { account, limit } => c("set-limit").bytes(account.as_bytes()).u64((*limit).into()).digest(),
-        Command::Open { ticket, device_key, requester, method, .. } => {
+        Command::SetName { account, name } => c("set-name").bytes(account.as_bytes()).bytes(name.as_bytes()).digest(),
+        Command::Open { ticket, device_key, requester, method, session_lifetime_ms, .. } => {
             let bytes = c("open")
                 .bytes(ticket.as_bytes())
                 .bytes(device_key.as_bytes())
                 .bytes(requester.device.platform.as_bytes())
                 .bytes(requester.device.app_version.as_bytes())
                 .bytes(&requester.device.display_name);
-            match method {
-                Method::Qr => bytes.digest(),
-                Method::Code { account, .. } => bytes.bytes(account.as_bytes()).digest(),
+            let bytes = match method {
+                Method::Qr => bytes,
+                Method::Code { account, .. } => bytes.bytes(account.as_bytes()),
+                Method::UnboundCode => bytes.option(None),
+            };
+            match session_lifetime_ms {
+                0 => bytes.digest(),
+                // The label tells the number from an account id of eight bytes.
+                lifetime_ms => bytes.bytes(b"lifetime").u64(*lifetime_ms).digest(),
             }
         }
         Command::Scan { ticket, scan } => {
@@ -190,9 +197,9 @@ fn fingerprint(invocation: &Invocation) -> Digest {
             .bytes(attempt_digest.as_bytes())
             .digest(),
         // The approval's hash covers the envelope; a mismatch is rejected as ApprovalInvalid.
-        Command::Approve { ticket, approval, number, .. } => c("approve")
+        Command::Approve { ticket, approval, number, session_lifetime_ms, .. } => c("approve")
             .bytes(ticket.as_bytes())
-            .bytes(request_hash::approve_by(signer, approval, *number).as_bytes())
+            .bytes(request_hash::approve_with_lifetime(signer, approval, *number, *session_lifetime_ms).as_bytes())
             .digest(),
         Command::Deny { ticket } => c("deny").bytes(ticket.as_bytes()).digest(),
         Command::Cancel { ticket } => c("cancel").bytes(ticket.as_bytes()).digest(),
@@ -244,6 +251,7 @@ fn fingerprint(invocation: &Invocation) -> Digest {
         | Command::Expire { .. }
         | Command::Settle { .. }
         | Command::Link { .. }
+        | Command::Join(_)
         | Command::DecideTicket { .. }
         | Command::Tick
         | Command::AckEffects { .. }

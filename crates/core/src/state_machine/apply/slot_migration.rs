@@ -131,6 +131,7 @@ impl Tx<'_> {
             (Key::Account(id), Record::Account(account)) => {
                 let account = Arc::make_mut(account);
                 self.reassign_status_indexes(account, self.region, Some(from));
+                self.set_expiry_timers(account);
                 if let Some(outbound) = &mut account.migration.outbound {
                     // A payload staged earlier lacks the new status-list indexes, so start a new attempt.
                     outbound.home_epoch += u64::from(!outbound.is_fenced);
@@ -176,7 +177,11 @@ impl Tx<'_> {
         if let Key::Suspensions(id) = key {
             return self.release_suspensions(id);
         }
-        let timer = self.get(key)?.and_then(|record| self.timer_for(key, &record));
+        let record = self.get(key)?;
+        if let Some(Record::Account(account)) = &record {
+            self.delete_expiry_timers(account);
+        }
+        let timer = record.and_then(|record| self.timer_for(key, &record));
         if let Some((_, Timer::TicketExpiry(_))) = timer {
             self.shard.waiting_tickets = self.shard.waiting_tickets.saturating_sub(1);
         }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::{StepResult, Tx};
+use crate::account::lifetime;
 use crate::code::{CodeLookup, MatchNumber};
 use crate::crypto::canonical::sha256;
 use crate::id::{RequestId, SessionId, TicketId};
@@ -95,8 +96,17 @@ impl Tx<'_> {
 
     /// Opens a ticket. `existing` is the stored ticket with the same id.
     pub(super) fn open(&mut self, invocation: &Invocation, existing: Option<Arc<Ticket>>) -> StepResult {
-        let Command::Open { ticket: id, device_key, method, requester, key, terms, code_digest, context } =
-            &invocation.command
+        let Command::Open {
+            ticket: id,
+            device_key,
+            method,
+            requester,
+            key,
+            terms,
+            code_digest,
+            context,
+            session_lifetime_ms,
+        } = &invocation.command
         else {
             return Ok(Err(Rejection::InvalidRequest("command")));
         };
@@ -112,12 +122,21 @@ impl Tx<'_> {
         if requester.location.len() > limits::LABEL_BYTES_MAX || context.iter().any(|it| it.is_oversized()) {
             return Ok(Err(Rejection::InvalidRequest("location")));
         }
+        if !lifetime::is_valid(*session_lifetime_ms) {
+            return Ok(Err(Rejection::InvalidRequest("session_lifetime_ms")));
+        }
         if let Some(ticket) = existing {
             return Ok(Ok(Outcome::Ticket(ticket)));
         }
         let ttl_ms = terms.as_ref().map_or(method.default_ttl_ms(), |terms| terms.ttl_ms);
         let method = match method {
             Method::Qr => Method::Qr,
+            Method::UnboundCode => {
+                if let Some(digest) = code_digest {
+                    self.index_code(Key::UnboundCode(id.slot(), *digest), id, ttl_ms)?;
+                }
+                Method::UnboundCode
+            }
             Method::Code { account, .. } => {
                 let lookup = code_digest.map(|digest| CodeLookup { digest, ttl_ms });
                 self.emit(Effect::AttachCode {
@@ -144,6 +163,7 @@ impl Tx<'_> {
             version: 0,
             state: TicketState::Open,
             replies: self.is_compact.then(Default::default),
+            session_lifetime_ms: *session_lifetime_ms,
         };
         self.advance(ticket, TicketState::Open)
     }
@@ -157,9 +177,16 @@ impl Tx<'_> {
         let Some(ticket) = self.ticket(id)?.filter(|ticket| ticket.method == Method::Qr) else {
             return Ok(Err(Rejection::TicketNotFound));
         };
+        self.bind(ticket, scan)
+    }
+
+    /// Applies a scan to a ticket that names no account.
+    pub(super) fn bind(&mut self, ticket: Ticket, scan: &Scan) -> StepResult {
+        let is_taken = matches!(&ticket.state, TicketState::Scanned(earlier) if earlier.account != scan.account);
+        mutant!(let is_taken = is_taken && (ticket.method == Method::Qr || !crate::mutants::code_changes_account()));
         match &ticket.state {
             // The ticket stays bound to the first account, and the companion is warned that it is contested.
-            TicketState::Scanned(earlier) if earlier.account != scan.account => {
+            TicketState::Scanned(_) if is_taken => {
                 let state = ticket.state.clone();
                 if !ticket.contested {
                     let _ = self.advance(Ticket { contested: true, ..ticket }, state)?;
@@ -179,17 +206,20 @@ impl Tx<'_> {
     }
 
     pub(super) fn approve(&mut self, invocation: &Invocation) -> StepResult {
-        let Command::Approve { ticket: id, approval, envelope: bytes, number } = &invocation.command else {
+        let Command::Approve { ticket: id, approval, envelope: bytes, number, session_lifetime_ms } =
+            &invocation.command
+        else {
             return Ok(Err(Rejection::InvalidRequest("command")));
         };
-        let Some(ticket) = self.ticket(id)? else { return Ok(Err(Rejection::TicketNotFound)) };
+        let Some(mut ticket) = self.ticket(id)? else { return Ok(Err(Rejection::TicketNotFound)) };
+        let lifetime_ms = lifetime::shorter(ticket.session_lifetime_ms, *session_lifetime_ms);
         let scan = match &ticket.state {
             TicketState::Scanned(scan) => scan,
             TicketState::Open => return Ok(Err(Rejection::TicketNotReady)),
-            // The same approval under a new request id. A different approval (another replaced session or envelope) is
-            // too late and must not be reported as accepted.
+            // The same approval under a new request id. A different approval (another replaced session or envelope, or
+            // a shorter lifetime) is too late and must not be reported as accepted.
             TicketState::Approved { approval: existing, scan, .. }
-                if existing.is_same(approval, &scan.approver_key) =>
+                if existing.is_same(approval, &scan.approver_key) && lifetime_ms == ticket.session_lifetime_ms =>
             {
                 return Ok(Ok(Outcome::Ticket(ticket.into())));
             }
@@ -209,6 +239,9 @@ impl Tx<'_> {
         if bytes.len() > limits::ENVELOPE_BYTES_MAX {
             return Ok(Err(Rejection::InvalidRequest("envelope")));
         }
+        if !lifetime::is_valid(*session_lifetime_ms) {
+            return Ok(Err(Rejection::InvalidRequest("session_lifetime_ms")));
+        }
         let is_for_key = approval.device_key_hash == sha256(&[ticket.device_key.as_bytes()]);
         mutant!(let is_for_key = is_for_key || crate::mutants::approval_key_unchecked());
         let covers = approval.account == scan.account
@@ -223,6 +256,7 @@ impl Tx<'_> {
         if must_match && *number != Some(MatchNumber::of(&ticket.device_key, &ticket.id)) {
             return Ok(Err(Rejection::StepUpRequired));
         }
+        ticket.session_lifetime_ms = lifetime_ms;
         let envelope_bytes = bytes.clone();
         let state = match self.link_locally(&ticket, scan, approval)? {
             Some(outcome) => settled_state(scan, envelope_bytes, outcome),

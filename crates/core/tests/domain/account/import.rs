@@ -547,3 +547,27 @@ fn pages_list_each_live_or_deleted_account_once() {
     expected.sort();
     assert_eq!(listed, expected);
 }
+
+#[test]
+fn import_keeps_the_name_the_remaining_lifetime_and_the_latest_sign_out() {
+    let (mut source, id, _) = Shard::at_version_4();
+    let kiosk = source.joined(&id, 2, 3 * HOUR_MS).id;
+    let tablet = source.joined(&id, 3, 0).id;
+    let signed_out = ended(&source.by_operator(unlink(&id, tablet)));
+    source.by_operator(Command::SetName { account: id.clone(), name: "Ann".into() }).unwrap();
+    source.sleep(2 * HOUR_MS);
+    let mut bundle = export(&source, &id);
+    let mut target = Shard::default();
+    target.is_version_4 = true;
+    run_install(&mut target, &bundle).unwrap();
+    let imported = target.account(&id);
+    assert_eq!((imported.name.as_str(), imported.signed_out_wall_ms), ("Ann", signed_out.wall_ms));
+    assert_eq!(target.due(&Timer::SessionExpiry(id, kiosk)), [HOUR_MS]);
+
+    for expires_at_ms in [0, u64::MAX] {
+        bundle.account.sessions[1].expires_at_ms = expires_at_ms;
+        assert_eq!(bundle.check(), Err("expires_at_ms"));
+    }
+    bundle.account.name.push('\n');
+    assert_eq!(bundle.check(), Err("account_name"));
+}

@@ -158,6 +158,7 @@ fn rotation_only_invalidates_the_old_key() {
         approval: approved,
         approver_key,
         companions_max: None,
+        session_lifetime_ms: 0,
     };
 
     let taken = fixture.tablet.device_key;

@@ -86,6 +86,9 @@ impl Fixture {
             Action::Pin => Command::Pin { account: id, session: session?, pinned: target != Target::Pinned },
             Action::RotateDeviceKey => Command::RotateDeviceKey { account: id, session: session?, device_key: key(77) },
             Action::SetLimit => Command::SetLimit { account: id, limit: 8 },
+            Action::SetName => Command::SetName { account: id, name: "Ann".into() },
+            // See the `join` tests.
+            Action::Join => return None,
             Action::Lock => Command::Lock { account: id, locked: account.locked_at_ms.is_none() },
             Action::MoveHome => Command::MoveHome { account: id, to: OTHER_REGION },
             Action::Delete => Command::Delete { account: id, set_version },
@@ -154,7 +157,7 @@ fn name_of(reply: &Reply) -> String {
 /// Actions on one session or on the whole account, which end at most their target.
 #[test]
 fn single_target_actions_follow_the_table() {
-    let whole = [Action::SetLimit, Action::Lock, Action::MoveHome, Action::ApproveRecovery];
+    let whole = [Action::SetLimit, Action::SetName, Action::Lock, Action::MoveHome, Action::ApproveRecovery];
     let single = [Action::Unlink, Action::Revoke, Action::Pin, Action::RotateDeviceKey, Action::SignOutPrimary];
     let single: Vec<_> = single.into_iter().chain(whole).collect();
     let mut cells = 0;
@@ -298,7 +301,8 @@ fn table_covers_all_reasons_and_upholds_invariants() {
         Rule::Ends(reason) => Some(reason),
         _ => None,
     };
-    let mut reasons = BTreeSet::new();
+    // An expiry has no actor, and so no row.
+    let mut reasons = BTreeSet::from([EndReason::SessionExpired]);
     for action in Action::ALL {
         for target in Target::ALL {
             for actor_kind in ActorKind::ALL {

@@ -676,6 +676,23 @@ fn events_stay_in_their_shard_and_the_sequence_migrates() {
 }
 
 #[test]
+fn lifetimes_continue_in_a_younger_shard() {
+    let mut world = World::new();
+    for (n, lifetime_ms) in [(2, 1_000), (3, 8_000)] {
+        let link = with_lifetime(world.link_command(OLD, n), lifetime_ms);
+        world.by_cluster(OLD, link).unwrap();
+    }
+    let sessions_after = |world: &mut World, at, elapsed_ms| {
+        world.entry(at, elapsed_ms, invocation(request(1), Principal::Cluster, Command::Tick)).unwrap();
+        world.stored(at).unwrap().sessions.len()
+    };
+    world.move_to(OLD, NEW).unwrap();
+    assert_eq!(sessions_after(&mut world, OLD, 5_000), 3, "the account is read-only");
+    world.finish(OLD);
+    assert_eq!([1, 2_900, 200].map(|elapsed_ms| sessions_after(&mut world, NEW, elapsed_ms)), [2, 2, 1]);
+}
+
+#[test]
 fn migrated_account_still_awaits_a_primary() {
     let mut world = World::new();
     let sign_out = Command::SignOutPrimary { account: world.ann.clone(), end_companions: false, set_version: 1 };

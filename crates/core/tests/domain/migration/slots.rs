@@ -457,3 +457,34 @@ fn events_stay_with_the_source_and_the_sequence_migrates() {
     assert_eq!([&world.source, &world.destination].map(sequences), [[1], [2]]);
     assert_eq!(world.destination.clock().last_events.unwrap().number, 1, "each shard has a chain of its own");
 }
+
+#[test]
+fn session_that_is_due_while_its_slot_moves_expires_at_the_new_owner() {
+    let mut world = World::new();
+    let kiosk = world.source.joined(&world.ann, 3, 1_000).id;
+    let has_expired = |world: &mut World| {
+        [&mut world.source, &mut world.destination].map(|shard| {
+            shard.sleep(1_000);
+            shard.tick(1);
+            shard.tombstone(&account(1), &kiosk).is_some()
+        })
+    };
+    world.copy();
+    assert_eq!(has_expired(&mut world), [false, false]);
+    world.fence();
+    world.send_map();
+    assert_eq!(has_expired(&mut world), [false, true]);
+}
+
+#[test]
+fn unbound_code_moves_with_its_ticket() {
+    let mut world = World::new();
+    world.source.run(open_unbound(3, 9)).unwrap();
+    world.migrate();
+    let query = find_unbound(&ticket_id(3, 9));
+    assert_eq!(world.source.query(&query), Answer::WrongShard);
+    assert_eq!(world.destination.query(&query), Answer::CodeIndex(Some(ticket_id(3, 9))));
+    world.destination.sleep(HOUR_MS);
+    world.destination.tick(1);
+    assert_eq!(world.destination.query(&query), Answer::CodeIndex(None));
+}

@@ -41,6 +41,7 @@ impl Fixture {
             terms: None,
             code_digest: None,
             context: None,
+            session_lifetime_ms: 0,
         };
         shard.run(invocation(request(1), Principal::Key(public_key(2)), open)).unwrap();
         Self { shard, primary: primary.into(), ticket }
@@ -239,7 +240,7 @@ fn approval_proof_covers_the_match_number() {
     let approve = |number| {
         let ticket = fixture.ticket;
         let approval = approval.clone();
-        Command::Approve { ticket, approval, envelope: ENVELOPE.to_vec(), number }
+        Command::Approve { ticket, approval, envelope: ENVELOPE.to_vec(), number, session_lifetime_ms: 0 }
     };
     let valid = fixture.signed(1, 8, &account(1), approve(Some(number)), None);
     assert!(fixture.authenticate(&valid).is_ok());
@@ -247,5 +248,14 @@ fn approval_proof_covers_the_match_number() {
         let mut changed = valid.clone();
         changed.envelope.command = approve(other);
         assert_eq!(fixture.rejection(&changed), Rejection::ProofInvalid);
+    }
+}
+
+#[test]
+fn leader_checks_an_unbound_code_itself() {
+    let mut fixture = Fixture { ticket: ticket_id(9, 1), ..Fixture::new() };
+    fixture.shard.run(open_unbound(9, 1)).unwrap();
+    for (code, expected) in [(TICKET_KEY.unbound_code(&fixture.ticket), true), (fixture.code(), false)] {
+        assert_eq!(is_correct(&fixture.authenticate(&fixture.attempt(1, 5, &code, !expected)).unwrap()), expected);
     }
 }

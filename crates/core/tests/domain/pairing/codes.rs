@@ -31,6 +31,7 @@ fn open(n: u8, opened_by: u64, account: &AccountId) -> Invocation {
         terms: None,
         code_digest: None,
         context: None,
+        session_lifetime_ms: 0,
     };
     invocation(request(opened_by), Principal::Key(key(n)), command)
 }
@@ -71,7 +72,7 @@ impl Pairing {
         let account = self.shard.account(&self.ann.0);
         let signed = approval(&account, &self.ann.1, &self.ticket, NEW);
         let Command::Approve { ticket, approval, envelope, .. } = approve(self.ticket, signed) else { panic!() };
-        let command = Command::Approve { ticket, approval, envelope, number };
+        let command = Command::Approve { ticket, approval, envelope, number, session_lifetime_ms: 0 };
         self.shard.submit(session_principal(&account, &self.ann.1), command)
     }
 
@@ -82,7 +83,7 @@ impl Pairing {
     fn wrong_tries(&self) -> u8 {
         match self.shard.ticket(&self.ticket).method {
             Method::Code { wrong_tries, .. } => wrong_tries,
-            Method::Qr => panic!("expected a CODE ticket"),
+            Method::Qr | Method::UnboundCode => panic!("expected a CODE ticket"),
         }
     }
 

@@ -6,7 +6,9 @@ use kindred_core::account::event_log::EventBatch;
 use kindred_core::account::suspension::Suspension;
 use kindred_core::disaster_recovery::incarnation;
 use kindred_core::id::Digest;
-use kindred_core::limits::{QR_TICKET_TTL_MS, RESULT_TTL_MS, TICKET_REPLIES_MAX};
+use kindred_core::limits::{
+    ACCOUNT_PAYLOAD_BYTES_MAX, LOST_LINK_TOMBSTONES_MAX, QR_TICKET_TTL_MS, RESULT_TTL_MS, TICKET_REPLIES_MAX,
+};
 use kindred_core::linking::terms::{StepUp, TicketTerms};
 use kindred_core::model::{Deletion, RevocationBatch};
 use kindred_core::state_machine::authenticate::examine;
@@ -87,8 +89,17 @@ impl Pairing {
         let method = Method::Qr;
         let requester = Requester::default();
         let key = Some(TICKET_KEY.id());
-        let open =
-            Command::Open { ticket, device_key, method, requester, key, terms, code_digest: None, context: None };
+        let open = Command::Open {
+            ticket,
+            device_key,
+            method,
+            requester,
+            key,
+            terms,
+            code_digest: None,
+            context: None,
+            session_lifetime_ms: 0,
+        };
         let approval = approval(&account, primary, &ticket, n);
         Self {
             ticket,
@@ -329,6 +340,28 @@ fn rolled_back_ticket_does_not_link_twice() {
         assert_eq!(shard.ticket(&pairing.ticket).state, TicketState::Refused { account: account(1), reason });
         assert_eq!(shard.live(&account(1)), live);
     }
+}
+
+#[test]
+fn large_account_is_not_read_whole_and_still_does_not_link_twice() {
+    let mut shard = shard();
+    let pairing = Pairing::scanned(&mut shard);
+    let scanned = shard.ticket(&pairing.ticket);
+    let session = pairing.finish(&mut shard).session;
+    let mut other = ended(&shard.by_operator(Command::Revoke { account: account(1), session }));
+    other.session.ticket = None;
+    let other = Record::Tombstone(other);
+    assert!(LOST_LINK_TOMBSTONES_MAX * other.size_estimate() > ACCOUNT_PAYLOAD_BYTES_MAX);
+    let pairing = roll_back(&mut shard, scanned);
+    // These sort before the tombstone of the ticket's session.
+    for n in (0_u128..).take(LOST_LINK_TOMBSTONES_MAX) {
+        shard.memory.records.insert(Key::Tombstone(account(1), SessionId(n.to_be_bytes())), other.clone());
+    }
+    // A cancellation names no device key, so its reply shows how far the tombstones were read.
+    assert_eq!(shard.clone().by_cluster(pairing.cancel()), refused(Rejection::TicketAlreadyUsed));
+    shard.is_version_4 = true;
+    assert_eq!(shard.clone().by_cluster(pairing.cancel()), Ok(Outcome::Decided(TicketOutcome::Cancelled)));
+    assert_eq!(shard.by_cluster(pairing.link), refused(Rejection::TicketAlreadyUsed));
 }
 
 #[test]

@@ -6,3 +6,4 @@ mod compact;
 mod same_shard;
 mod terms;
 mod tickets;
+mod unbound_codes;

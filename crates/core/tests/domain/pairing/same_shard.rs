@@ -34,6 +34,7 @@ impl Fixture {
             terms: None,
             code_digest: None,
             context: None,
+            session_lifetime_ms: 0,
         };
         self.shard.run(invocation(opened_by, Principal::Key(key(n)), open)).unwrap();
         let scan = scan(&self.account(), &self.primary);

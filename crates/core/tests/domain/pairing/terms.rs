@@ -74,6 +74,7 @@ impl Fixture {
             terms,
             code_digest,
             context: None,
+            session_lifetime_ms: 0,
         };
         self.shard.run(invocation(request(1), Principal::Key(key(n)), open)).unwrap();
         self.deliver();
@@ -116,7 +117,13 @@ impl Fixture {
     fn approve(&mut self, n: u8, kind: ApprovalKind, number: Option<MatchNumber>) -> Reply {
         let ticket = ticket_id(n, 1);
         let approval = Approval { kind, ..approval(&self.shard.account(&account(1)), &self.primary, &ticket, n) };
-        self.by_primary(Command::Approve { ticket, approval, envelope: ENVELOPE.to_vec(), number })
+        self.by_primary(Command::Approve {
+            ticket,
+            approval,
+            envelope: ENVELOPE.to_vec(),
+            number,
+            session_lifetime_ms: 0,
+        })
     }
 
     fn link(&mut self, n: u8, terms: TicketTerms, kind: ApprovalKind) -> Reply {
@@ -302,6 +309,7 @@ fn signed_open() -> (TicketId, Submission) {
         terms: Some(TERMS),
         code_digest,
         context: None,
+        session_lifetime_ms: 0,
     };
     let (method, hash) = request_hash::of_command(&command, None).unwrap();
     let nonce = nonce(&TICKET_KEY, SHARD, 0).to_vec();

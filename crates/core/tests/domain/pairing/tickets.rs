@@ -233,7 +233,13 @@ fn oversized_envelope_is_rejected() {
     let mut pairing = Pairing::at("scanned");
     let by_ann = pairing.by_ann();
     let envelope = vec![0; limits::ENVELOPE_BYTES_MAX + 1];
-    let command = Command::Approve { ticket: pairing.ticket, approval: pairing.approval(), envelope, number: None };
+    let command = Command::Approve {
+        ticket: pairing.ticket,
+        approval: pairing.approval(),
+        envelope,
+        number: None,
+        session_lifetime_ms: 0,
+    };
     assert_eq!(pairing.shard.submit(by_ann, command), Err(Rejection::InvalidRequest("envelope")));
 }
 

@@ -36,6 +36,7 @@ fn session_records_its_device() {
         approval,
         approver_key: None,
         companions_max: None,
+        session_lifetime_ms: 0,
     };
     let linked = receipt(&shard.by_cluster(link));
     assert_eq!(platforms(&shard), ["ios", "web"]);

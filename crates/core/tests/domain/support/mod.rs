@@ -9,6 +9,7 @@ pub mod signing;
 use std::sync::LazyLock;
 
 use kindred_core::account::event_log::AccountEvent;
+pub use kindred_core::account::join::Join;
 pub use kindred_core::crypto::canonical::{TicketKey, sha256};
 pub use kindred_core::crypto::ticket_keys::TicketKeys;
 pub use kindred_core::id::{
@@ -44,6 +45,7 @@ pub struct Shard {
     pub is_compact: bool,
     /// 0 by default, as in the entries of cluster versions 1 and 2.
     pub event_retention_ms: u64,
+    pub is_version_4: bool,
     counter: u64,
     skip_checks: bool,
     checker: invariants::InvariantChecker,
@@ -57,6 +59,7 @@ impl Default for Shard {
             index: 0,
             is_compact: crate::is_compact(),
             event_retention_ms: 0,
+            is_version_4: false,
             counter: 0,
             skip_checks: false,
             checker: Default::default(),
@@ -69,6 +72,13 @@ impl Shard {
     /// A shard with `account(1)`, and that account's id and primary.
     pub fn with_account() -> (Self, AccountId, Session) {
         let mut shard = Self::default();
+        let (id, primary) = shard.registered(1);
+        (shard, id, primary)
+    }
+
+    /// Like [`Self::with_account`], at cluster version 4.
+    pub fn at_version_4() -> (Self, AccountId, Session) {
+        let mut shard = Self { is_compact: true, is_version_4: true, event_retention_ms: HOUR_MS, ..Self::default() };
         let (id, primary) = shard.registered(1);
         (shard, id, primary)
     }
@@ -91,7 +101,7 @@ impl Shard {
             is_compact: self.is_compact,
             event_retention_ms: self.event_retention_ms,
             commands,
-            is_version_4: false,
+            is_version_4: self.is_version_4,
             has_lock_events: false,
         };
         let applied = apply(&self.memory, &entry, self.index, REGION).unwrap();
@@ -244,6 +254,18 @@ impl Shard {
         self.by_cluster(link(ticket, n, approval))
     }
 
+    pub fn join(&mut self, join: Join) -> Reply {
+        self.submit(Principal::Key(join.device_key), Command::Join(Box::new(join)))
+    }
+
+    /// A companion with `key(n)` that has joined.
+    pub fn joined(&mut self, id: &AccountId, n: u8, session_lifetime_ms: u64) -> Session {
+        match self.join(Join { session_lifetime_ms, ..join_request(id, n) }) {
+            Ok(Outcome::Session(session)) => *session,
+            other => panic!("not joined: {other:?}"),
+        }
+    }
+
     /// Deletes the account as an operator, and returns the version of the deletion.
     pub fn delete(&mut self, id: &AccountId) -> u64 {
         match self.by_operator(Command::Delete { account: id.clone(), set_version: self.account(id).set_version }) {
@@ -324,6 +346,33 @@ pub fn register_under(account: &AccountId, claim: ClaimId, device_key: PublicKey
     }
 }
 
+/// A join by the device with `key(n)`, which may create the account.
+pub fn join_request(account: &AccountId, n: u8) -> Join {
+    Join {
+        account: account.clone(),
+        claim: Some(claim(1)),
+        home: REGION,
+        device_key: key(n),
+        device: Device::default(),
+        login: Default::default(),
+        session_lifetime_ms: 0,
+        needs_approval: false,
+        needs_primary: false,
+        companions_max: None,
+    }
+}
+
+/// An Open, Approve or Link that asks for this session lifetime.
+pub fn with_lifetime(mut command: Command, lifetime_ms: u64) -> Command {
+    match &mut command {
+        Command::Open { session_lifetime_ms, .. }
+        | Command::Approve { session_lifetime_ms, .. }
+        | Command::Link { session_lifetime_ms, .. } => *session_lifetime_ms = lifetime_ms,
+        other => panic!("{other:?} has no lifetime"),
+    }
+    command
+}
+
 /// The retained events of a shard, in order.
 pub fn logged_events(memory: &Memory) -> Vec<AccountEvent> {
     memory.events(0, usize::MAX).unwrap().into_iter().flat_map(|batch| batch.events).collect()
@@ -339,8 +388,24 @@ pub fn open(n: u8, opened_by: u64) -> Invocation {
         terms: None,
         code_digest: None,
         context: None,
+        session_lifetime_ms: 0,
     };
     invocation(request(opened_by), Principal::Key(key(n)), command)
+}
+
+/// Like [`open`], with a typed code that names no account.
+pub fn open_unbound(n: u8, opened_by: u64) -> Invocation {
+    let mut opening = open(n, opened_by);
+    let Command::Open { ticket, method, code_digest, .. } = &mut opening.command else { panic!("expected Open") };
+    *method = Method::UnboundCode;
+    *code_digest = Some(TICKET_KEY.unbound_code(ticket).unbound_digest());
+    opening
+}
+
+/// The query of a device that has typed such a ticket's code.
+pub fn find_unbound(ticket: &TicketId) -> Query {
+    let code = TICKET_KEY.unbound_code(ticket);
+    Query::UnboundCode(code.slot(), code.unbound_digest())
 }
 
 pub fn scan(account: &Account, session: &Session) -> Scan {
@@ -384,11 +449,12 @@ pub fn link(ticket: TicketId, n: u8, approval: Approval) -> Command {
         approval,
         approver_key: None,
         companions_max: None,
+        session_lifetime_ms: 0,
     }
 }
 
 pub fn approve(ticket: TicketId, approval: Approval) -> Command {
-    Command::Approve { ticket, approval, envelope: ENVELOPE.to_vec(), number: None }
+    Command::Approve { ticket, approval, envelope: ENVELOPE.to_vec(), number: None, session_lifetime_ms: 0 }
 }
 
 pub fn receipt(reply: &Reply) -> Receipt {

@@ -19,9 +19,9 @@ use super::table::TABLE;
 
 /// The most that a call may allocate to refuse an oversized message, of which only the first frame is buffered.
 const BYTES_MAX: u64 = 64 * 1_024;
-/// The most that a call may allocate per request byte: 1 for the buffer and 16 for decoded lists
+/// The most that a call may allocate per request byte: 1 for the buffer and 18 for decoded lists
 /// ([`kindred_wire::codec`]), each tripled for vector growth.
-const PER_BYTE: u64 = 3 + 3 * 16;
+const PER_BYTE: u64 = 3 + 3 * 18;
 
 /// A body split into HTTP/2-sized frames.
 struct FramedBody(Bytes);

@@ -81,7 +81,7 @@ macro_rules! ticket_codec {
 
 ticket_codec! {
     id, device_key, method: fields!(method, code), contested, opened_by, requester, key, terms, opened_at_ms,
-    deadline_ms, version, replies, context
+    deadline_ms, version, replies, context, session_lifetime_ms
 }
 
 fn stored_state(ticket: &Ticket) -> pb::ticket::State {
@@ -98,6 +98,7 @@ impl Codec<(i32, Option<pb::CodeTicket>)> for Method {
     fn to_proto(&self) -> (i32, Option<pb::CodeTicket>) {
         match self {
             Self::Qr => (pb::Method::Qr.into(), None),
+            Self::UnboundCode => (pb::Method::UnboundCode.into(), None),
             Self::Code { account, wrong_tries } => {
                 (pb::Method::Code.into(), Some(to_message!(CodeTicket, account, wrong_tries)))
             }
@@ -107,6 +108,7 @@ impl Codec<(i32, Option<pb::CodeTicket>)> for Method {
     fn from_proto((method, code): (i32, Option<pb::CodeTicket>), _: &'static str) -> Decoded<Self> {
         match (pb::Method::try_from(method), code) {
             (Ok(pb::Method::Qr), None) => Ok(Self::Qr),
+            (Ok(pb::Method::UnboundCode), None) => Ok(Self::UnboundCode),
             (Ok(pb::Method::Code), Some(code)) => {
                 Ok(from_message!(CodeTicket, code, Self::Code { account, wrong_tries }))
             }

@@ -62,6 +62,7 @@ fn open_by(companion: u8, opened_by: u64) -> Command {
         terms: None,
         code_digest: None,
         context: None,
+        session_lifetime_ms: 0,
     }
 }
 
@@ -380,6 +381,7 @@ fn cluster_commands_reject_other_principals() {
             approval: fixture.approval(ApprovalKind::Link),
             approver_key: None,
             companions_max: None,
+            session_lifetime_ms: 0,
         },
         Command::MarkDeleted { account: account.clone(), claim: claim(1) },
         Command::DecideTicket { account, ticket, decision: Decision::Cancelled },

@@ -106,6 +106,7 @@ fn tampered_commands(command: &Command) -> Vec<Command> {
                 terms: None,
                 code_digest: None,
                 context: None,
+                session_lifetime_ms: 0,
             };
             devices.into_iter().chain([moved]).map(open).collect()
         }
@@ -139,9 +140,15 @@ fn tampered_commands(command: &Command) -> Vec<Command> {
             let rest = [replace(device_key, device.clone(), false), replace(public_key(5), device, keep_companions)];
             named.into_iter().chain(rest).collect()
         }
-        Command::Approve { ticket, approval, envelope, number } => tampered_approvals(&approval)
+        Command::Approve { ticket, approval, envelope, number, .. } => tampered_approvals(&approval)
             .into_iter()
-            .map(|(_, approval)| Command::Approve { ticket, approval, envelope: envelope.clone(), number })
+            .map(|(_, approval)| Command::Approve {
+                ticket,
+                approval,
+                envelope: envelope.clone(),
+                number,
+                session_lifetime_ms: 0,
+            })
             .collect(),
         _ => Vec::new(),
     }

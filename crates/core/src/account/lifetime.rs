@@ -1,0 +1,36 @@
+//! Sessions that end by themselves. A lifetime is in shard time, and 0 stands for no limit.
+//!
+//! **Invariant:** a session with a lifetime gets its tombstone once that has passed, and never expires earlier (I51).
+//!
+//! **Invariant:** a session does not outlast the lifetime of its approver (I52).
+
+use crate::limits::{SESSION_LIFETIME_MS_MAX, SESSION_LIFETIME_MS_MIN};
+use crate::model::Session;
+use crate::mutant;
+
+/// Whether a caller may ask for this lifetime.
+pub fn is_valid(lifetime_ms: u64) -> bool {
+    lifetime_ms == 0 || (SESSION_LIFETIME_MS_MIN..=SESSION_LIFETIME_MS_MAX).contains(&lifetime_ms)
+}
+
+/// The stricter of two limits.
+pub fn shorter(one_ms: u64, other_ms: u64) -> u64 {
+    [one_ms, other_ms].into_iter().filter(|ms| *ms > 0).min().unwrap_or(0)
+}
+
+impl Session {
+    /// Time until the session is due to expire; `None` if it has no limit. It stays live until a Tick ends it.
+    pub fn time_left_ms(&self, now_ms: u64) -> Option<u64> {
+        (self.expires_at_ms > 0).then(|| self.expires_at_ms.saturating_sub(now_ms))
+    }
+
+    /// Gives a new session its lifetime.
+    pub(crate) fn with_lifetime(self, lifetime_ms: u64) -> Self {
+        Self { lifetime_ms, expires_at_ms: end_ms(self.linked_at_ms, lifetime_ms), ..self }
+    }
+}
+
+fn end_ms(linked_at_ms: u64, lifetime_ms: u64) -> u64 {
+    mutant!(let lifetime_ms = crate::mutants::session_expires_early(lifetime_ms));
+    if lifetime_ms == 0 { 0 } else { linked_at_ms.saturating_add(lifetime_ms) }
+}

@@ -1,0 +1,61 @@
+//! Ends sessions whose [lifetime](crate::account::lifetime) has passed.
+
+use super::{Origin, Tx};
+use crate::id::{AccountId, RequestId, SessionId};
+use crate::limits::TICK_INTERVAL_MS;
+use crate::model::{Account, Actor, EndReason, Session, SetChange};
+use crate::mutant;
+use crate::state_machine::state::{Key, ReadError, Record, Timer};
+
+impl Tx<'_> {
+    pub(super) fn update_expiry_timers(&mut self, account: &AccountId, change: &SetChange) {
+        for timer in change.added.iter().filter_map(|session| expiry_timer(account, session)) {
+            self.put(timer, Record::Timer);
+        }
+        for timer in change.ended.iter().filter_map(|tombstone| expiry_timer(account, &tombstone.session)) {
+            self.delete(timer);
+        }
+    }
+
+    /// For an account that arrives from another shard or cluster.
+    pub(super) fn set_expiry_timers(&mut self, account: &Account) {
+        for timer in account.live_sessions().filter_map(|session| expiry_timer(&account.id, session)) {
+            mutant! { if crate::mutants::moved_session_never_expires() { continue } }
+            self.put(timer, Record::Timer);
+        }
+    }
+
+    /// For an account that has left this shard.
+    pub(super) fn delete_expiry_timers(&mut self, account: &Account) {
+        for timer in account.live_sessions().filter_map(|session| expiry_timer(&account.id, session)) {
+            self.delete(timer);
+        }
+    }
+
+    /// Neither a lock nor a pin prevents an expiry.
+    pub(super) fn on_session_expiry(&mut self, id: &AccountId, session: &SessionId) -> Result<(), ReadError> {
+        mutant! { if crate::mutants::session_never_expires() { return Ok(()) } }
+        let Some(before) = self.shared_account(id)? else { return Ok(()) };
+        // An account that has migrated back may have a later deadline, with a timer of its own.
+        let Some(due) = before.session(session).filter(|it| it.time_left_ms(self.now()) == Some(0)) else {
+            return Ok(());
+        };
+        if !self.is_writable(&before) {
+            // After the migration, the account is either writable or gone.
+            self.set_timer(self.now() + TICK_INTERVAL_MS, Timer::SessionExpiry(id.clone(), *session));
+            return Ok(());
+        }
+        let origin = Origin { request: RequestId(session.0), policy_version: due.policy_version };
+        let ended =
+            self.new_tombstone(&before, due.clone(), EndReason::SessionExpired, Actor::Session(*session), origin);
+        let mut account = Account::clone(&before);
+        account.sessions.retain(|live| live.id != *session);
+        self.commit_set(&before, account, Vec::new(), vec![ended], origin.request);
+        Ok(())
+    }
+}
+
+fn expiry_timer(account: &AccountId, session: &Session) -> Option<Key> {
+    let due_ms = session.expires_at_ms;
+    (due_ms > 0).then(|| Key::Timer(due_ms, Timer::SessionExpiry(account.clone(), session.id)))
+}
