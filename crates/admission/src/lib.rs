@@ -25,6 +25,7 @@ mod refusal;
 mod refusal_delays;
 
 pub use address::AddressPrefix;
+pub use budgets::guesses::{CodeGuesses, GuessCharge};
 pub use budgets::{Budgets, OpenCharge, OpenKeys, ScanCharge, ScanKeys};
 pub use config::Config;
 pub use gate::{Call, Flow, Gate, GateStatus, Permit, Priority};

@@ -10,6 +10,8 @@ pub const PAID_ATTEMPTS_MAX: usize = 65_536;
 /// Open tickets that one address prefix may have once three quarters of `open_tickets_max` are in use. A gateway's
 /// calls without an address count as one prefix.
 pub const RESERVE_TICKETS_PER_PREFIX: u32 = 8;
+/// Wrong codes per minute, at one node, after which an account can type only the codes that were opened for it.
+pub const WRONG_CODES_PER_MINUTE: u32 = 10;
 
 /// New pairings that may wait at a node, and listings. Half of a connection's default number of streams.
 pub const SHEDDABLE_QUEUED_MAX: usize = 512;

@@ -161,7 +161,9 @@ pub fn command(program: &Path, namespace: Option<&str>) -> Command {
         }
     };
     // The generated configuration has no `[upgrade]` section, which an upgraded data directory may need.
-    let is_opt_in = |name: &str| name.starts_with("KINDRED_UPGRADE__") || name == "KINDRED_EVENTS__LOCKS";
+    let is_opt_in = |name: &str| {
+        name.starts_with("KINDRED_UPGRADE__") || ["KINDRED_EVENTS__LOCKS", "KINDRED_ACCOUNTS__JOIN"].contains(&name)
+    };
     let is_own = |name: &str| name.starts_with("KINDRED_") && !is_opt_in(name);
     for (name, _) in std::env::vars_os().filter(|(name, _)| is_own(&name.to_string_lossy())) {
         command.env_remove(name);

@@ -271,7 +271,13 @@ impl LinkedDevice {
         self.sign_with_topic(&topic, request_hash::METHOD_SCAN, request, &request_hash::scan_code(code))
     }
 
-    fn sign_with_topic(&self, topic: &Topic, method: &str, request: RequestId, arguments: &Digest) -> pb::DeviceProof {
+    pub(crate) fn sign_with_topic(
+        &self,
+        topic: &Topic,
+        method: &str,
+        request: RequestId,
+        arguments: &Digest,
+    ) -> pb::DeviceProof {
         let account = self.account.clone();
         let nonce = self.device.nonces.get(topic);
         let proof = unsigned(Some(account), Some(self.session), request, self.auth_epoch, nonce);

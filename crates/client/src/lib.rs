@@ -6,6 +6,7 @@
 //! | Accept or reject a device's token | [`Gateway`], and [`dpop`] to make a stolen token useless |
 //! | Create an account | [`Client::register`] |
 //! | Link a companion by QR code | [`device`] |
+//! | Add a companion for a login | [`Client::join`] |
 //! | Keep a device's token fresh | [`tokens`] |
 //! | Follow an account's sessions | [`watch`], and [`chain`] to verify them |
 //! | Learn of every session that ends | [`revocations`] |
@@ -101,7 +102,7 @@ use kindred_wire::nonce;
 use kindred_wire::reason::{Reason, Retry};
 use kindred_wire::resend::resend_if_unsent;
 use kindred_wire::status::{Failure, SCOPE, metadata, retry_after};
-use tonic::metadata::{AsciiMetadataValue, MetadataMap};
+use tonic::metadata::{AsciiMetadataValue, BinaryMetadataValue, MetadataMap};
 use tonic::{Code, Response, Status};
 
 use crate::device::SigningContext;
@@ -122,6 +123,7 @@ pub use rpc::calls::Approve;
 pub use rpc::events::EventWatch;
 pub use rpc::handoff::HandoffWatch;
 pub use rpc::lifecycle::recovery_check_code;
+pub use rpc::logins::JoinOptions;
 pub use rpc::operator::Operator;
 #[doc(hidden)]
 #[allow(deprecated)]
@@ -237,6 +239,9 @@ pub struct Client {
     retries: Arc<RetryBudget>,
     confirmed_incident: Option<u64>,
     login_age_ms: Option<u64>,
+    account_name: Option<BinaryMetadataValue>,
+    /// 0 for no limit.
+    session_lifetime_ms: u64,
     app: Option<App>,
     /// Encoded once, so that a call only clones it.
     labels: Option<AsciiMetadataValue>,
@@ -264,6 +269,8 @@ impl Client {
             retries,
             confirmed_incident: None,
             login_age_ms: None,
+            account_name: None,
+            session_lifetime_ms: 0,
             app: None,
             labels: None,
             requests_nonces: true,

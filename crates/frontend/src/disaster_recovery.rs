@@ -24,8 +24,8 @@ use kindred_wire::expected::one_of;
 use kindred_wire::pb::edge::v1 as pb;
 use kindred_wire::shards::Consistency;
 use kindred_wire::status::Failure;
-use kindred_wire::token::account_generation;
 use kindred_wire::token::signing::thumbprint;
+use kindred_wire::token::{account_generation, is_temporary};
 
 use crate::proofs::Proofs;
 use crate::request::reply::{invalid, unexpected};
@@ -176,6 +176,10 @@ impl Repairs {
         }
         // The lost writes may include a deletion, after which somebody else has had the id.
         if account_generation(token).is_some_and(|generation| generation != current.generation()) {
+            return Ok(false);
+        }
+        // The session's deadline was lost with it, so it would come back without one.
+        if is_temporary(token) && !current.live_sessions().any(|live| live.id == session) {
             return Ok(false);
         }
         let matches_token =

@@ -78,6 +78,8 @@ use tower::ServiceExt as _;
 use crate::account::AccountService;
 use crate::account::account_recovery::AccountRecoveryService;
 use crate::account::lifecycle::LifecycleService;
+pub use crate::account::logins::JoinMode;
+use crate::account::logins::LoginsService;
 use crate::admin::AdminService;
 use crate::admin::backups::BackupsService;
 use crate::admin::bootstrap::BootstrapService;
@@ -117,6 +119,7 @@ pub struct ServiceLimits {
     pub account_recovery_wait: Option<std::time::Duration>,
     /// Whether the id of a deleted account can be registered again.
     pub reuses_deleted_ids: bool,
+    pub join: JoinMode,
     pub admission: kindred_admission::Config,
 }
 
@@ -127,6 +130,7 @@ impl Default for ServiceLimits {
             call_timeout: std::time::Duration::from_secs(30),
             account_recovery_wait: Some(std::time::Duration::from_millis(ACCOUNT_RECOVERY_WAIT_MS_DEFAULT)),
             reuses_deleted_ids: false,
+            join: JoinMode::Off,
             admission: kindred_admission::Config::default(),
         }
     }
@@ -201,10 +205,11 @@ pub fn frontend(
         .with_methods(server!(placement_server, PlacementService::new(shared)))
         .with_methods(server!(account_server, AccountService::new(shared, limits.reuses_deleted_ids)))
         .with_methods(server!(lifecycle_server, LifecycleService::new(shared)))
+        .with_methods(server!(logins_server, LoginsService::new(shared, limits.join, limits.reuses_deleted_ids)))
         .with_methods(server!(events_server, EventsService::new(shared)))
         .with_methods(server!(
             account_recovery_server,
-            AccountRecoveryService::new(shared, limits.account_recovery_wait)
+            AccountRecoveryService::new(shared, limits.account_recovery_wait, limits.join)
         ))
         .with_methods(server!(session_server, SessionService::new(shared)))
         .with_methods(server!(revocations_server, RevocationsService::new(shared)))

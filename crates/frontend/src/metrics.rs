@@ -96,7 +96,12 @@ pub const ALL: &[(&str, &str, &str, &str)] = &[
         "stage: open, scan, approve, link, history",
         "Duration of each stage of a pairing",
     ),
-    (SIGN_OUTS, "counter", "reason: as in kindred.session.v1.EndReason", "Sessions that ended, by reason"),
+    (
+        SIGN_OUTS,
+        "counter",
+        "reason: as in kindred.session.v1.EndReason, or SESSION_EXPIRED",
+        "Sessions that ended, by reason",
+    ),
     (
         ADMISSION_REFUSALS,
         "counter",

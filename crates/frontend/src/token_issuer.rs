@@ -5,11 +5,12 @@
 use std::sync::Arc;
 
 use kindred_core::env::Env;
-use kindred_core::id::{AccountId, PublicKey, RegionIndex, SessionId, ShardId};
+use kindred_core::id::{AccountId, PublicKey, RegionIndex, SessionId};
 use kindred_core::limits::{TOKEN_RENEW_JITTER_MS, TOKEN_RENEW_MS};
 use kindred_core::model::{Account, Session};
 use kindred_core::mutant;
 use kindred_wire::pb::session::v1 as pb;
+use kindred_wire::shards::ReadResult;
 use kindred_wire::status::Failure;
 use kindred_wire::token::signing::thumbprint;
 use kindred_wire::token::{Audience, Claims, unsigned_with_account};
@@ -19,6 +20,10 @@ use crate::routing::ShardRouter;
 use crate::routing::accounts::AccountRouter;
 use crate::subsystems::Subsystems;
 use crate::tokens::signing::TokenSigner;
+
+/// How long a token outlives a session that has a lifetime. Its renewal is due halfway through, so that a device learns
+/// of the end with one call, and never holds an expired token while its session is live.
+const EXPIRY_GRACE_MS: u64 = 10_000;
 
 pub(crate) struct TokenIssuer {
     env: Env,
@@ -55,7 +60,7 @@ impl TokenIssuer {
     ) -> Option<FirstToken> {
         let (home, account, read) = self.accounts.read(id, "").await.ok()?;
         let session = account.live_sessions().find(|s| s.id == *session).filter(|_| account.locked_at_ms.is_none())?;
-        let token = self.issue(home, read.shard, &account, session, Audience::Edge).await.ok()?;
+        let token = self.issue(home, &read, &account, session, Audience::Edge).await.ok()?;
         // A gateway refuses ListSessions to a key that was rotated out, and to a suspended session. Suspensions are
         // rare, so while there is any, the device is left to make that call.
         let may_list = reader == Some(&session.device_key) && self.router.shards().shards_with_suspensions().is_empty();
@@ -63,21 +68,24 @@ impl TokenIssuer {
         Some(FirstToken { token, listing })
     }
 
-    /// Issues a token. `shard` must be the shard that the session was read from, because its status list index belongs
-    /// to that shard.
+    /// Issues a token. `read` must be the read that returned the session, because its status list index and its
+    /// deadline belong to that shard.
     pub(crate) async fn issue(
         &self,
         home: RegionIndex,
-        shard: ShardId,
+        read: &ReadResult,
         account: &Account,
         session: &Session,
         audience: Audience,
     ) -> Result<pb::Token, Failure> {
         let (ring, key) = self.signer.active_key(home).await?;
-        let status = self.signer.status_reference(&ring.set.issuer, shard, session.status_index);
+        let status = self.signer.status_reference(&ring.set.issuer, read.shard, session.status_index);
         let now_ms = self.env.clock.wall_ms();
         let jitter_ms = u64::from(u16::from_be_bytes(self.env.random())) * 2 * TOKEN_RENEW_JITTER_MS / 0xFFFF;
         let renew_ms = (TOKEN_RENEW_MS - TOKEN_RENEW_JITTER_MS + jitter_ms).min(audience.ttl_ms() / 2);
+        let left_ms = session.time_left_ms(read.shard_time_ms).unwrap_or(u64::MAX);
+        let renew_ms = renew_ms.min(left_ms.saturating_add(EXPIRY_GRACE_MS / 2));
+        let ttl_ms = audience.ttl_ms().min(left_ms.saturating_add(EXPIRY_GRACE_MS));
         let key_generation = session.key_generation;
         mutant!(let key_generation = crate::mutants::void_sibling_tokens(&account.id, key_generation));
         let claims = Claims {
@@ -90,13 +98,13 @@ impl TokenIssuer {
             set_version: account.set_version,
             key_generation,
             issued_s: now_ms / 1_000,
-            expires_s: (now_ms + audience.ttl_ms()) / 1_000,
+            expires_s: (now_ms + ttl_ms) / 1_000,
             renew_s: (now_ms + renew_ms) / 1_000,
             holder: thumbprint(&session.device_key),
             status: status.filter(|_| audience == Audience::Edge),
         };
         let unsigned = unsigned_with_account(&claims, Some(session.role), Some(account), &ring.set.issuer, &key);
-        let jwt = self.signer.sign(&ring, home, shard, unsigned).await?;
-        Ok(pb::Token { jwt, renew_after_ms: renew_ms, expires_after_ms: audience.ttl_ms() })
+        let jwt = self.signer.sign(&ring, home, read.shard, unsigned).await?;
+        Ok(pb::Token { jwt, renew_after_ms: renew_ms, expires_after_ms: ttl_ms })
     }
 }

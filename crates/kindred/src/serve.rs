@@ -340,6 +340,7 @@ fn node_options(
         snapshot_rate: config.raft.snapshot_rate()?,
         account_recovery_wait: config.account_recovery.wait()?,
         reuses_deleted_ids: config.accounts.reuse_deleted_ids,
+        join: config.accounts.join.for_node(),
         events: EventOptions {
             retention: config.events.retention()?,
             locks: config.events.locks,

@@ -54,7 +54,7 @@ use crate::failpoints::FailpointRegistry;
 use crate::listeners::grpc::GrpcServer;
 use crate::readiness::Readiness;
 
-pub use kindred_frontend::{DeliveryFailure, FailureKind, HealthHistory, WebhookEndpoint};
+pub use kindred_frontend::{DeliveryFailure, FailureKind, HealthHistory, JoinMode, WebhookEndpoint};
 pub use kindred_replica::PeerCache;
 pub use limits::Limits;
 
@@ -112,6 +112,8 @@ pub struct Options {
     pub account_recovery_wait: Option<Duration>,
     /// Whether the id of a deleted account can be registered again through this node.
     pub reuses_deleted_ids: bool,
+    /// Whether a login can add a companion through this node.
+    pub join: JoinMode,
     pub events: EventOptions,
     /// What this node may do in a cluster that began at cluster version 1.
     pub features: Features,
@@ -247,6 +249,7 @@ impl Node {
         let RaftOptions { heartbeat_ms, election_min_ms, election_max_ms, snapshot_every_entries } = options.raft;
         let replicas = Replicas::start(kindred_replica::Options {
             settings: shared_settings(&options.map, options.cluster_id, &options.tokens, options.raft)
+                .with("accounts.join", options.join.name())
                 .with_features(&options.features),
             build: options.build,
             public_id: options.cluster_id,
@@ -296,6 +299,7 @@ impl Node {
             call_timeout: limits.call_timeout,
             account_recovery_wait: options.account_recovery_wait,
             reuses_deleted_ids: options.reuses_deleted_ids,
+            join: options.join,
             admission: options.admission,
         };
         let Frontend { services: public, tasks, history: health_history, webhooks, low_priority } =

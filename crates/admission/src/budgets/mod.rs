@@ -5,6 +5,7 @@
 //!
 //! **Invariant:** one request is paid for at most once, however often it is repeated.
 
+pub(crate) mod guesses;
 mod open_tickets;
 #[cfg(test)]
 mod tests;

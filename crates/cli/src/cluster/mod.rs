@@ -230,7 +230,7 @@ impl Cluster {
                 },
                 tls: Some(secrets.tls_config(&name)),
                 tokens: config::Tokens::default(),
-                accounts: config::Accounts { reuse_deleted_ids: options.reuses_deleted_ids },
+                accounts: config::Accounts { reuse_deleted_ids: options.reuses_deleted_ids, ..Default::default() },
                 account_recovery: account_recovery_config(&options),
                 backend: backend.clone(),
                 events: config::Events::default(),

@@ -261,6 +261,17 @@ mod tests {
     }
 
     #[test]
+    fn joining_is_off_unless_it_is_set() {
+        assert_eq!(load(FILE).unwrap().accounts.join.for_node().name(), "off");
+        let with = |value| load_with(FILE, &[("KINDRED_ACCOUNTS__JOIN", value)]);
+        for value in ["off", "approval", "allowed\n"] {
+            assert_eq!(with(value).unwrap().accounts.join.for_node().name(), value.trim());
+        }
+        let error = format!("{:#}", with("true").unwrap_err());
+        assert!(error.contains("`off`, `approval` or `allowed`"), "{error}");
+    }
+
+    #[test]
     fn a_ca_for_a_plaintext_webhook_gets_a_warning() {
         let warnings = |url: &str| {
             let text = format!("{FILE}[webhooks.app]\nurl = '{url}'\nsecret = '/s'\nca = '/ca'");

@@ -301,6 +301,40 @@ pub struct Accounts {
     /// Whether the id of a deleted account can be registered again, as a new account. Turn it on if a user who deletes
     /// an account can come back with the same id.
     pub reuse_deleted_ids: bool,
+    /// Whether a fresh login can add a companion beside the account's devices: `off`, `approval` or `allowed`. With
+    /// `approval`, one of those devices must approve, unless the account is new or awaits a primary. With `allowed`,
+    /// whoever steals a login gets a session at once. Give all nodes the same value.
+    pub join: Join,
+}
+
+/// Whether a login can add a companion.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase", try_from = "String")]
+pub enum Join {
+    #[default]
+    Off,
+    Approval,
+    Allowed,
+}
+
+impl Join {
+    pub fn for_node(self) -> kindred_node::JoinMode {
+        match self {
+            Self::Off => kindred_node::JoinMode::Off,
+            Self::Approval => kindred_node::JoinMode::Approval,
+            Self::Allowed => kindred_node::JoinMode::Allowed,
+        }
+    }
+}
+
+impl TryFrom<String> for Join {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        let mut all = [Self::Off, Self::Approval, Self::Allowed].into_iter();
+        let found = all.find(|join| text.trim().eq_ignore_ascii_case(join.for_node().name()));
+        found.ok_or_else(|| format!("invalid value `{text}`, expected `off`, `approval` or `allowed`"))
+    }
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

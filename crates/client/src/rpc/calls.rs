@@ -1,11 +1,13 @@
 //! The main account, pairing and session calls. The caller supplies the request id and reuses it until it has a reply.
 
+use std::time::Duration;
+
 use kindred_core::code::MatchNumber;
 use kindred_core::crypto::canonical::sha256;
 use kindred_core::crypto::request_hash;
 use kindred_core::id::{AccountId, ClusterId, PublicKey, RequestId, SessionId, Signature, TicketId};
 use kindred_core::limits::QR_TICKET_TTL_MS;
-use kindred_core::model::{Approval, ApprovalKind, Device as DeviceInfo, Receipt, Requester};
+use kindred_core::model::{Approval, ApprovalKind, Device as DeviceInfo, Method, Receipt, Requester};
 use kindred_wire::convert::{self, Invalid, raw};
 use kindred_wire::pb::account::v1::account_client::AccountClient;
 use kindred_wire::pb::pairing::v1::pairing_client::PairingClient;
@@ -32,6 +34,16 @@ pub struct Approve {
 }
 
 impl Client {
+    /// Limits the sessions that this client opens a ticket for, approves or joins with, to between 1 s and 365 days.
+    /// Zero means no limit. If both devices of a pairing set one, the shorter applies. It needs cluster version 4. Set
+    /// it on a clone, for one call.
+    #[must_use]
+    pub fn with_session_lifetime(mut self, lifetime: Duration) -> Self {
+        // Rounded up, so that a very short lifetime is refused instead of becoming unlimited.
+        self.session_lifetime_ms = u64::try_from(lifetime.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
+        self
+    }
+
     /// Fetches the cluster id, which every signature covers. A device should fetch it once and then pin it.
     pub async fn cluster(&self) -> Result<(ClusterId, account::GetClusterReply), Error> {
         let request = account::GetClusterRequest {};
@@ -75,11 +87,29 @@ impl Client {
         requester: &Requester,
         request: RequestId,
     ) -> Result<pairing::OpenTicketReply, Error> {
+        self.open_ticket(device, requester, &Method::Qr, request).await
+    }
+
+    pub(super) async fn open_ticket(
+        &self,
+        device: &Device,
+        requester: &Requester,
+        method: &Method,
+        request: RequestId,
+    ) -> Result<pairing::OpenTicketReply, Error> {
+        let hash = request_hash::open_with_lifetime(&device.key(), requester, method, self.session_lifetime_ms);
+        let (method, account) = match method {
+            Method::Qr => (pairing::Method::default(), &[][..]),
+            Method::Code { account, .. } => (pairing::Method::Code, account.as_bytes()),
+            Method::UnboundCode => (pairing::Method::Code, &[][..]),
+        };
         let message = || pairing::OpenTicketRequest {
-            proof: Some(device.sign_open(request, requester)),
+            proof: Some(device.sign_without_session(&Topic::NewTicket, request_hash::METHOD_OPEN, request, &hash)),
             device_key: raw(device.key().as_bytes()),
             requester: Some(convert::requester(requester)),
-            ..Default::default()
+            method: method.into(),
+            account: raw(account),
+            session_lifetime_ms: self.session_lifetime_ms,
         };
         let signers = [device.signing(Topic::NewTicket)];
         let call = self.with_metadata(async |c, r| PairingClient::new(c).open_ticket(r).await);
@@ -149,7 +179,7 @@ impl Client {
 
     /// Builds a signed approval for a scanned ticket. It can be sent any number of times.
     pub fn approval(&self, linked: &LinkedDevice, link: &Approve, request: RequestId) -> pairing::ApproveTicketRequest {
-        approval_request(linked, link, None, request)
+        approval_request(linked, link, None, self.session_lifetime_ms, request)
     }
 
     /// Sends a signed approval. Every retry returns the same receipt. Fails with NONCE_STALE if the nonce has expired,
@@ -182,7 +212,8 @@ impl Client {
     ) -> Result<(Receipt, u64), Error> {
         let signers = [linked.device.signing(Topic::Ticket(link.ticket))];
         self.prepare_nonce(&signers).await;
-        let reply = signed(&signers, || self.send_batched(approval_request(linked, link, number, request))).await?;
+        let message = || approval_request(linked, link, number, self.session_lifetime_ms, request);
+        let reply = signed(&signers, || self.send_batched(message())).await?;
         let policy_version = reply.receipt.as_ref().map_or(0, |receipt| receipt.policy_version);
         Ok((convert::decode_receipt(reply.receipt)?, policy_version))
     }
@@ -309,6 +340,7 @@ pub(crate) fn approval_request(
     linked: &LinkedDevice,
     link: &Approve,
     number: Option<MatchNumber>,
+    session_lifetime_ms: u64,
     request: RequestId,
 ) -> pairing::ApproveTicketRequest {
     let approval = linked.sign_approval(Approval {
@@ -322,9 +354,11 @@ pub(crate) fn approval_request(
         lifetime_ms: QR_TICKET_TTL_MS,
         signature: Signature([0; 64]),
     });
+    let key_type = linked.device.key().key_type();
+    let hash = request_hash::approve_with_lifetime(key_type, &approval, number, session_lifetime_ms);
     pairing::ApproveTicketRequest {
-        proof: Some(linked.sign_approve_with(request, &approval, number)),
-        approval: Some(convert::approval(&approval)),
+        proof: Some(linked.sign_with_topic(&Topic::Ticket(link.ticket), request_hash::METHOD_APPROVE, request, &hash)),
+        approval: Some(pairing::Approval { session_lifetime_ms, ..convert::approval(&approval) }),
         envelope: link.envelope.clone().into(),
         number: number.map(|number| number.to_string()).unwrap_or_default(),
     }

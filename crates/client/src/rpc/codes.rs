@@ -2,12 +2,9 @@
 //! compares a match number on both screens.
 
 use kindred_core::code::{Code, MatchNumber};
-use kindred_core::crypto::request_hash;
 use kindred_core::id::{AccountId, RequestId, TicketId};
-use kindred_core::model::{Receipt, Requester};
-use kindred_wire::convert::{self, raw};
+use kindred_core::model::{Method, Receipt, Requester};
 use kindred_wire::pb::pairing::v1 as pairing;
-use kindred_wire::pb::pairing::v1::pairing_client::PairingClient;
 
 use crate::rpc::calls::approval_request;
 use crate::transport::nonces::Topic;
@@ -22,21 +19,18 @@ impl Client {
         account: &AccountId,
         request: RequestId,
     ) -> Result<pairing::OpenTicketReply, Error> {
-        let hash = request_hash::open_code(&device.key(), requester, account);
-        let message = || pairing::OpenTicketRequest {
-            proof: Some(device.sign_without_session(&Topic::NewTicket, request_hash::METHOD_OPEN, request, &hash)),
-            device_key: raw(device.key().as_bytes()),
-            requester: Some(convert::requester(requester)),
-            method: pairing::Method::Code.into(),
-            account: raw(account.as_bytes()),
-        };
-        let signers = [device.signing(Topic::NewTicket)];
-        let call = self.with_metadata(async |c, r| PairingClient::new(c).open_ticket(r).await);
-        let reply = self.signed(&signers, message, call).await?;
-        if let Some(ticket) = TicketId::from_slice(&reply.ticket) {
-            device.copy_nonce_to_ticket(&Topic::NewTicket, &ticket);
-        }
-        Ok(reply)
+        self.open_ticket(device, requester, &Method::Code { account: account.clone(), wrong_tries: 0 }, request).await
+    }
+
+    /// Like [`Self::open_code`], but the first account to type the code gets the ticket, and no device is told of the
+    /// request. A mistyped code fails with TICKET_NOT_FOUND. It needs cluster version 4.
+    pub async fn open_code_without_account(
+        &self,
+        device: &Device,
+        requester: &Requester,
+        request: RequestId,
+    ) -> Result<pairing::OpenTicketReply, Error> {
+        self.open_ticket(device, requester, &Method::UnboundCode, request).await
     }
 
     /// Submits a typed code and stores the current `auth_epoch` in `linked`. If the stored epoch was stale, signs again
@@ -70,7 +64,7 @@ impl Client {
         number: MatchNumber,
         request: RequestId,
     ) -> pairing::ApproveTicketRequest {
-        approval_request(linked, link, Some(number), request)
+        approval_request(linked, link, Some(number), self.session_lifetime_ms, request)
     }
 
     /// Approves a scanned ticket with the match number the owner compared on both screens.

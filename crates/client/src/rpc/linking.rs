@@ -1,6 +1,6 @@
 //! Operator calls for rollouts of the linking policy and for incident mode. Reuse a request id until it has a reply.
 
-use kindred_wire::caller::{CONFIRM_INCIDENT_METADATA, LOGIN_AGE_METADATA};
+use kindred_wire::caller::{ACCOUNT_NAME_METADATA, CONFIRM_INCIDENT_METADATA, LOGIN_AGE_METADATA};
 use kindred_wire::calls::RpcChannel;
 use kindred_wire::labels::LABELS_METADATA;
 use kindred_wire::pb::admin::v1 as pb;
@@ -19,13 +19,14 @@ impl Client {
         self
     }
 
-    /// Adds the confirmation, the age of the login, the app and the labels, if they are set, to each attempt of `call`.
+    /// Adds the confirmation, the login's age and name, the app and the labels, if set, to each attempt of `call`.
     pub(crate) fn with_metadata<Req, F, C: Fn(RpcChannel, Request<Req>) -> F>(
         &self,
         call: C,
     ) -> impl Fn(RpcChannel, Req) -> F + use<Req, F, C> {
         let confirmed = self.confirmed_incident;
         let login_age_ms = self.login_age_ms;
+        let account_name = self.account_name.clone();
         let app = self.app.clone();
         let labels = self.labels.clone();
         move |channel, message| {
@@ -35,6 +36,9 @@ impl Client {
             }
             if let Some(age_ms) = login_age_ms {
                 request.metadata_mut().insert(LOGIN_AGE_METADATA, age_ms.into());
+            }
+            if let Some(name) = &account_name {
+                request.metadata_mut().insert_bin(ACCOUNT_NAME_METADATA, name.clone());
             }
             app.iter().for_each(|app| app.add_to(request.metadata_mut()));
             if let Some(labels) = &labels {

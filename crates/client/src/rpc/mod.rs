@@ -10,6 +10,7 @@ pub(crate) mod events;
 pub(crate) mod handoff;
 pub(crate) mod lifecycle;
 mod linking;
+pub(crate) mod logins;
 mod manage;
 mod nodes;
 mod nonces;

@@ -7,6 +7,7 @@ use kindred_core::model::Device as DeviceInfo;
 use kindred_wire::convert::{self, raw};
 use kindred_wire::pb::account::v1::account_client::AccountClient;
 use kindred_wire::pb::account::v1::lifecycle_client::LifecycleClient;
+use kindred_wire::pb::account::v1::logins_client::LoginsClient;
 use kindred_wire::pb::admin::v1::admin_client::AdminClient;
 use kindred_wire::pb::session::v1::session_client::SessionClient;
 use kindred_wire::pb::{account::v1 as account, admin::v1 as admin, session::v1 as session};
@@ -48,6 +49,14 @@ impl Operator<'_> {
         let (account, request_id) = self.ids();
         let message = account::SetLimitRequest { account, request_id, limit, ..Default::default() };
         self.client.call(message, async |c, r| AccountClient::new(c).set_limit(r).await).await
+    }
+
+    /// Sets the name under which devices show the account: at most 256 bytes, without control characters. An empty name
+    /// removes it. It needs cluster version 4.
+    pub async fn set_name(&self, name: &str) -> Result<(), Error> {
+        let (account, request_id) = self.ids();
+        let message = account::SetNameRequest { account, request_id, name: name.to_owned(), ..Default::default() };
+        self.client.call(message, async |c, r| LoginsClient::new(c).set_name(r).await).await.map(drop)
     }
 
     /// Makes `device` the primary, replacing the current one if there is one. `device` signs a proof of possession.

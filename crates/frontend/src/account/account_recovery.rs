@@ -8,20 +8,22 @@ use kindred_core::account::account_recovery::{
 };
 use kindred_core::cluster::features::Feature;
 use kindred_core::cluster::version::ClusterVersion;
+use kindred_core::env::Env;
 use kindred_core::id::{AccountId, AccountRecoveryId, PublicKey, SessionId};
 use kindred_core::limits::{ACCOUNT_RECOVERY_WAIT_MS_MAX, ACCOUNT_RECOVERY_WAIT_MS_MIN};
 use kindred_core::model::{Account, Rejection};
 use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::outcome::Outcome;
-use kindred_wire::caller::LOGIN_AGE_METADATA;
 use kindred_wire::convert;
 use kindred_wire::pb::account::v1 as pb;
 use kindred_wire::pb::account::v1::complete_recovery_reply::Outcome as Progress;
 use kindred_wire::reason::Reason;
 use kindred_wire::status::{Failure, WHY};
-use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
+use super::logins::JoinMode;
+use super::names::Names;
+use super::reported_login::{ReportedLogin, explain_old_login, login_predates};
 use crate::health::counting::sessions::SessionCall;
 use crate::health::monitor::Monitor;
 use crate::linking::incident::{Confirmation, Incidents};
@@ -38,14 +40,17 @@ use crate::subsystems::Subsystems;
 const COMPLETE_ATTEMPTS_MAX: u32 = 3;
 
 pub(crate) struct AccountRecoveryService {
+    env: Env,
     monitor: Arc<Monitor>,
     router: Arc<ShardRouter>,
     versions: Arc<VersionChecks>,
     accounts: Arc<AccountRouter>,
     proofs: Arc<Proofs>,
     incidents: Incidents,
+    names: Names,
     /// The waiting period; `None` if account recovery is disabled.
     wait: Option<Duration>,
+    join: JoinMode,
 }
 
 #[tonic::async_trait]
@@ -54,11 +59,11 @@ impl pb::account_recovery_server::AccountRecovery for AccountRecoveryService {
         &self,
         request: Request<pb::StartRecoveryRequest>,
     ) -> Result<Response<pb::StartRecoveryReply>, Status> {
-        let login_age_ms = login_age_ms(request.metadata())?;
+        let login = ReportedLogin::of(request.metadata())?;
         let (metadata, _, request) = request.into_parts();
         let call = SessionCall::new(&self.monitor, &metadata, request.proof.as_ref());
         let call = call.of_device(request.device.as_ref(), &[]);
-        reply(call.count_sign_in(self.start(request, login_age_ms).await).map_err(explain_old_login))
+        reply(call.count_sign_in(self.start(request, &login).await).map_err(explain_old_login))
     }
 
     async fn complete_recovery(
@@ -79,30 +84,34 @@ impl pb::account_recovery_server::AccountRecovery for AccountRecoveryService {
 }
 
 impl AccountRecoveryService {
-    pub(crate) fn new(shared: &Subsystems, wait: Option<Duration>) -> Self {
+    pub(crate) fn new(shared: &Subsystems, wait: Option<Duration>, join: JoinMode) -> Self {
         Self {
+            env: shared.env.clone(),
             monitor: shared.monitor.clone(),
             router: shared.router.clone(),
             versions: shared.versions.clone(),
             accounts: shared.accounts.clone(),
             proofs: shared.proofs.clone(),
             incidents: Incidents::new(shared),
+            names: Names::new(shared),
             wait,
+            join,
         }
     }
 
     async fn start(
         &self,
         request: pb::StartRecoveryRequest,
-        login_age_ms: Option<u64>,
+        login: &ReportedLogin,
     ) -> NonceResult<pb::StartRecoveryReply> {
         let device = convert::decode_device(request.device)?;
         let (signed, account, device_key) = signed_by_new_key(request.proof, &request.device_key)?;
         self.check_version().await?;
         let wait_ms = self.wait_ms(&account, &request.home_region).await?;
         self.versions.check_new_key(&device_key).await?;
+        self.refuse_old_login(&account, &request.home_region, login).await?;
         let end_companions = request.end_companions;
-        let step = match login_age_ms {
+        let step = match login.age_ms {
             Some(login_age_ms) if self.versions.has_reached(ClusterVersion::ACCOUNT_LIFECYCLE).await? => {
                 AccountRecoveryStep::StartAfterLogin { device_key, device, end_companions, wait_ms, login_age_ms }
             }
@@ -111,11 +120,31 @@ impl AccountRecoveryService {
         let submission = signed.submission(Command::AccountRecovery { account: account.clone(), step });
         match self.accounts.submit(&account, &request.home_region, submission).await? {
             (Outcome::AccountRecovery(Some(recovery)), committed) => {
+                // A login that has to wait may be stolen, so it changes nothing that the devices show.
+                if login.name.is_some()
+                    && recovery.ready_at_ms <= committed.shard_time_ms
+                    && let Ok((_, found, _)) = self.accounts.read(&account, &request.home_region).await
+                {
+                    self.names.adopt(&found, login).await;
+                }
                 let recovery = Some(recovery_to_proto(&recovery, committed.shard_time_ms));
                 Ok((pb::StartRecoveryReply { recovery }, committed.nonce))
             }
             _ => Err(unexpected()),
         }
+    }
+
+    /// Keeps a device that was signed out of an account without a primary from returning as its primary, with the login
+    /// by which it had joined. Released apps sign a phone in again with its old login, so this applies only with joins.
+    async fn refuse_old_login(&self, id: &AccountId, hint: &str, login: &ReportedLogin) -> Result<(), Failure> {
+        let Some(age_ms) = login.age_ms.filter(|_| self.join != JoinMode::Off) else { return Ok(()) };
+        let now_ms = self.env.clock.wall_ms();
+        let (_, account, _) = self.accounts.read(id, hint).await?;
+        let signed_out_ms = account.signed_out_wall_ms;
+        if account.awaits_primary && signed_out_ms > 0 && age_ms > now_ms.abs_diff(signed_out_ms) {
+            return Err(login_predates("the account's latest sign-out"));
+        }
+        Ok(())
     }
 
     /// The waiting period to propose. Even if account recovery is disabled, a primary that signed out can be succeeded.
@@ -223,28 +252,13 @@ impl AccountRecoveryService {
     }
 }
 
-pub(super) fn login_age_ms(metadata: &MetadataMap) -> Result<Option<u64>, Failure> {
-    let Some(value) = metadata.get(LOGIN_AGE_METADATA) else { return Ok(None) };
-    let age_ms = value.to_str().ok().and_then(|text| text.trim().parse().ok());
-    age_ms.map(Some).ok_or_else(|| invalid(LOGIN_AGE_METADATA).expecting("a whole number of ms, such as 2000"))
-}
-
-/// Returns the error that the public gateway gives for an old JWT, so that clients ask for a new login.
-pub(super) fn explain_old_login(failure: Failure) -> Failure {
-    if !failure.is_invalid("login") {
-        return failure;
-    }
-    let why = "the login is from before the user's access was revoked; sign in again with `max_age=0`";
-    Failure::new(Reason::ProofInvalid).with("credential", "owner_token").with(WHY, why)
-}
-
 pub(super) fn recovery_id(bytes: &[u8]) -> Result<AccountRecoveryId, Failure> {
     AccountRecoveryId::from_slice(bytes)
         .ok_or_else(|| invalid("recovery").expecting(format!("exactly {} bytes", AccountRecoveryId::LEN)))
 }
 
 /// Decodes a proof that must name an account, no session, and `device_key` as its signer.
-fn signed_by_new_key(
+pub(super) fn signed_by_new_key(
     proof: Option<kindred_wire::pb::session::v1::DeviceProof>,
     device_key: &[u8],
 ) -> Result<(SignedRequest, AccountId, PublicKey), Failure> {

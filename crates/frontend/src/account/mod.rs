@@ -1,9 +1,13 @@
 //! The `kindred.account.v1.Account` service.
 
 pub(crate) mod account_recovery;
+mod claims;
 pub(crate) mod lifecycle;
+pub(crate) mod logins;
 pub(crate) mod manage;
+mod names;
 mod register;
+mod reported_login;
 mod revoke;
 
 use std::sync::Arc;
@@ -17,9 +21,9 @@ use kindred_wire::shards::ReadResult;
 use kindred_wire::status::Failure;
 use tonic::{Request, Response, Status};
 
-use self::account_recovery::{explain_old_login, login_age_ms};
 use self::manage::AccountManager;
 use self::register::Registrar;
+use self::reported_login::{ReportedLogin, explain_old_login};
 use crate::health::counting::sessions::SessionCall;
 use crate::health::monitor::Monitor;
 use crate::linking::incident::Confirmation;
@@ -55,11 +59,11 @@ impl pb::account_server::Account for AccountService {
     }
 
     async fn register(&self, request: Request<pb::RegisterRequest>) -> Result<Response<pb::RegisterReply>, Status> {
-        let login_age_ms = login_age_ms(request.metadata())?.unwrap_or(0);
+        let login = ReportedLogin::of(request.metadata())?;
         let (metadata, _, request) = request.into_parts();
         let call = SessionCall::new(&self.monitor, &metadata, request.proof.as_ref());
         let call = call.of_device(request.device.as_ref(), &request.account);
-        reply(call.count_sign_in(self.registrar.register(request, login_age_ms).await).map_err(explain_old_login))
+        reply(call.count_sign_in(self.registrar.register(request, &login).await).map_err(explain_old_login))
     }
 
     async fn get_account(
@@ -125,6 +129,7 @@ impl AccountService {
         let companions = account.sessions.iter().filter(|s| s.role == Role::Companion).count();
         Ok(pb::GetAccountReply {
             account: request.account,
+            account_name: account.name.clone(),
             home_region: self.router.region_name(home),
             home_epoch: account.home_epoch,
             auth_epoch: account.auth_epoch,

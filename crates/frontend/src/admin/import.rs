@@ -55,6 +55,8 @@ impl Importer {
             self.versions.require_p256_if(true).await?;
             self.versions.require_enabled(Feature::P256Keys, "an account with a P-256 key").await?;
         }
+        let what = "an account with a name, or with a session that joined or had a lifetime,";
+        self.versions.require(bundle.required_version(), what).await?;
         let account = bundle.account.id.clone();
         let claim = bundle.claim(&request, home);
         let (claim, home) = self.claim_for_import(&account, claim, home, request, operator).await?;

@@ -12,10 +12,11 @@ use std::time::Duration;
 use ::metrics::{Gauge, Histogram};
 use kindred_admission::limits::{DIAGNOSES_BURST, DIAGNOSES_PER_SECOND};
 use kindred_admission::{
-    Budgets, Call, Clock, Config, Flow, Gate, LowPriorityQueue, Permit, Priority, RateLimit, Refusal, RefusalDelays,
-    Scope,
+    Budgets, Call, Clock, CodeGuesses, Config, Flow, Gate, GuessCharge, LowPriorityQueue, Permit, Priority, RateLimit,
+    Refusal, RefusalDelays, Scope,
 };
 use kindred_core::cluster::features::Feature;
+use kindred_core::code::Code;
 use kindred_core::crypto::canonical::{DeviceProof, proof_bytes};
 use kindred_core::crypto::signatures::SignedMessage;
 use kindred_core::env::Env;
@@ -37,6 +38,7 @@ use crate::metrics;
 struct Controls {
     gate: Gate,
     budgets: Budgets,
+    guesses: CodeGuesses,
     refusal_delays: RefusalDelays,
     diagnoses: RateLimit,
     /// Metric handles, registered at first use: the wait of each priority, and the gauges for the limit and the queue.
@@ -51,6 +53,7 @@ impl Controls {
         Self {
             gate: Gate::new(config, clock.clone()),
             diagnoses: RateLimit::with_burst(Scope::Node, DIAGNOSES_PER_SECOND, DIAGNOSES_BURST, &clock),
+            guesses: CodeGuesses::new(&clock),
             budgets: Budgets::new(config, clock),
             refusal_delays: RefusalDelays::default(),
             waits: Default::default(),
@@ -180,6 +183,19 @@ impl Admission {
         mutant!(let priority = crate::mutants::demote_step(priority));
         let permit = controls.enter(shard, priority, account.unwrap_or_default()).await;
         permit.map(Some).map_err(|refusal| refuse(refusal, priority))
+    }
+
+    /// Admits a search for a code without an account. Such codes have no other protection against guessing, so unlike
+    /// the budgets this needs no opt-in after an upgrade.
+    pub(crate) fn admit_guess<'a>(
+        &'a self,
+        account: &'a AccountId,
+        code: &Code,
+    ) -> Result<Option<GuessCharge<'a>>, Failure> {
+        let Some(controls) = &self.controls else { return Ok(None) };
+        let why = "this account has typed too many wrong codes; try again later, or scan a QR code";
+        let charge = controls.guesses.charge(account.as_bytes(), code.lookup_digest(account).0);
+        charge.map_err(|refusal| refuse(refusal, Priority::InProgress).with(WHY, why))
     }
 
     /// Admits the analysis of one snapshot, which takes processor time from validations.

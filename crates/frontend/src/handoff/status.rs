@@ -13,6 +13,7 @@ use kindred_wire::reason::Reason;
 use kindred_wire::status::Failure;
 
 use super::reading::Reading;
+use crate::health::OIDC_PLATFORM;
 
 /// Silence that an outage excuses. Shard time stops without a leader, but may take a step on either side of the gap.
 const OUTAGE_EXCUSES_MS: u64 = 2 * SHARD_TIME_STEP_MS_MAX;
@@ -59,7 +60,9 @@ impl Reading {
     pub(super) fn stall_at(&self, companion: &SessionId, at_ms: u64) -> Option<Stall> {
         match self.current(companion) {
             Some(handoff) => handoff.stall(at_ms),
-            None => stall_before_begin(self.session(companion)?, at_ms),
+            None => {
+                stall_before_begin(self.session(companion).filter(|it| it.device.platform != OIDC_PLATFORM)?, at_ms)
+            }
         }
     }
 

@@ -13,3 +13,7 @@ pub(crate) mod gateways;
 pub(crate) mod history;
 pub(crate) mod monitor;
 pub(crate) mod ticket_log;
+
+/// The platform of the OpenID Connect provider's sessions. Each is one login to an app, so it gets no history, and
+/// another like it is no sign of a lost session.
+pub(crate) const OIDC_PLATFORM: &str = "oidc";

@@ -28,6 +28,7 @@ use crate::metrics;
 use crate::request::reply::{NonceResult, invalid, unexpected};
 use crate::request::submission::SignedRequest;
 use crate::routing::accounts::AccountRouter;
+use crate::routing::version_checks::VersionChecks;
 use crate::subsystems::Subsystems;
 
 /// The failpoint reached after a ticket is approved and before the new session is committed.
@@ -44,6 +45,7 @@ pub(super) struct ApprovalSaga {
     env: Env,
     failpoints: Arc<dyn FailpointHook>,
     accounts: Arc<AccountRouter>,
+    versions: Arc<VersionChecks>,
     monitor: Arc<Monitor>,
     tickets: Tickets,
     pub(super) annotator: Annotator,
@@ -56,6 +58,7 @@ impl ApprovalSaga {
             env: shared.env.clone(),
             failpoints: shared.failpoints.clone(),
             accounts: shared.accounts.clone(),
+            versions: shared.versions.clone(),
             monitor: shared.monitor.clone(),
             tickets: Tickets::new(shared),
             annotator: Annotator::new(shared),
@@ -75,6 +78,7 @@ impl ApprovalSaga {
     async fn run_approval(&self, request: pb::ApproveTicketRequest) -> NonceResult<pb::ApproveTicketReply> {
         let started_ms = self.env.clock.monotonic_ms();
         let (proof, key) = convert::decode_proof(request.proof)?;
+        let session_lifetime_ms = request.approval.as_ref().map_or(0, |approval| approval.session_lifetime_ms);
         let approval = convert::decode_approval_by(key.key_type(), request.approval)?;
         if request.envelope.len() > ENVELOPE_BYTES_MAX {
             return Err(invalid("envelope"));
@@ -87,7 +91,9 @@ impl ApprovalSaga {
             return Err(Failure::new(Reason::ApprovalInvalid));
         }
         let number = convert::decode_match_number(&request.number)?;
-        let command = Command::Approve { ticket: id, approval, envelope: request.envelope.to_vec(), number };
+        let session_lifetime_ms = self.versions.check_lifetime(session_lifetime_ms).await?;
+        let envelope = request.envelope.to_vec();
+        let command = Command::Approve { ticket: id, approval, envelope, number, session_lifetime_ms };
         let (ticket, committed) = self.tickets.submit_step(&id, signed.submission(command)).await?;
         let receipt = self.complete_approval(&ticket, &account, &caller, committed.log_index).await;
         let receipt = receipt.map_err(|failure| self.annotator.annotate_ticket(failure, &ticket))?;

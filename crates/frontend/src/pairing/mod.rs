@@ -11,6 +11,7 @@ mod open;
 mod region_outage;
 mod scan;
 mod tickets;
+mod unbound_codes;
 pub(crate) mod watch_ticket;
 
 use std::sync::Arc;

@@ -29,7 +29,7 @@ pub(super) fn ticket_offer(router: &ShardRouter, read: &TicketRead) -> pb::Offer
             reference_ttl_ms,
             code: String::new(),
         },
-        Method::Code { .. } => {
+        Method::Code { .. } | Method::UnboundCode => {
             let code = Code::from_letters(&answer.reference).map(|code| code.formatted()).unwrap_or_default();
             pb::Offered { code, reference_ttl_ms, ..pb::Offered::default() }
         }

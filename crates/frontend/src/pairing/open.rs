@@ -80,12 +80,8 @@ impl Opener {
         // The slot is derived from the device key, so a retry through any frontend in the region finds the same ticket.
         let slot = Slot::of(device_key.as_bytes());
         let id = TicketId::compose(self.router.shards().region(), slot, &device_key, &proof.request);
-        let method = convert::decode_method(request.method, &request.account).map_err(|error| match error.0 {
-            "account" => {
-                Failure::from(error).expecting(format!("1 to {ACCOUNT_ID_BYTES_MAX} bytes for a code, and none for QR"))
-            }
-            _ => error.into(),
-        })?;
+        let method = self.method(request.method, &request.account).await?;
+        let session_lifetime_ms = self.versions.check_lifetime(request.session_lifetime_ms).await?;
         let applicant = Applicant { origin, ticket: id, device_key };
         let place = Place::admit(&self.admission, &applicant, &requester.device.app_version).await;
         mutant!(let (place, refusal) = crate::mutants::ignore_refusal(place, &self.admission, &applicant));
@@ -98,8 +94,17 @@ impl Opener {
         let stores_context = self.router.shards().cluster_version() >= ClusterVersion::REQUESTER_CONTEXT;
         let context = (stores_context && context != RequesterContext::default()).then(|| Box::new(context));
         // The leader fills in the region's ticket key and the code's digest.
-        let command =
-            Command::Open { ticket: id, device_key, method, requester, key: None, terms, code_digest: None, context };
+        let command = Command::Open {
+            ticket: id,
+            device_key,
+            method,
+            requester,
+            key: None,
+            terms,
+            code_digest: None,
+            context,
+            session_lifetime_ms,
+        };
         let mut submission = SignedRequest { proof, key }.submission(command);
         submission.reference = signed_location.map(String::into_bytes);
         let submit = |submission| self.tickets.submit(&id, submission);
@@ -127,6 +132,18 @@ impl Opener {
             policy_version: answer.ticket.policy_version(),
         };
         Ok((reply, committed.nonce))
+    }
+
+    async fn method(&self, method: i32, account: &[u8]) -> Result<Method, Failure> {
+        let method = convert::decode_method(method, account).map_err(|error| match error.0 {
+            "account" => Failure::from(error)
+                .expecting(format!("at most {ACCOUNT_ID_BYTES_MAX} bytes for a code, and none for QR")),
+            _ => error.into(),
+        })?;
+        if method == Method::UnboundCode {
+            self.versions.require(ClusterVersion::UNBOUND_CODES, "a typed code without an account").await?;
+        }
+        Ok(method)
     }
 
     /// The terms of a new ticket; `None` at cluster version 1, and until linking policies are enabled.

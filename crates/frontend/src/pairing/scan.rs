@@ -8,8 +8,9 @@ use kindred_core::crypto::canonical::REF_LEN;
 use kindred_core::crypto::request_hash::{METHOD_SCAN, scan, scan_code};
 use kindred_core::env::Env;
 use kindred_core::id::{Digest, RegionIndex, TicketId};
-use kindred_core::model::{Account, Rejection, Role, Scan};
+use kindred_core::model::{Account, Rejection, Role, Scan, Ticket};
 use kindred_core::state_machine::command::{Command, Submission};
+use kindred_core::state_machine::outcome::CommitResult;
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::convert;
 use kindred_wire::pb::pairing::v1 as pb;
@@ -19,6 +20,7 @@ use kindred_wire::status::Failure;
 
 use super::observation::{self, Observation};
 use super::tickets::Tickets;
+use super::unbound_codes;
 use crate::admission::Admission;
 use crate::admission::scan::ScanAttempt;
 use crate::health::counting::calls::TrackedCall;
@@ -134,9 +136,12 @@ impl Scanner {
             location: location.filter(|_| compares_locations),
         };
         let submit = async {
-            let (id, submission) = self.scan_submission(&signed, scan, &input, &found).await?;
-            call.set_ticket(id);
-            self.tickets.submit_step(&id, submission).await
+            match &input {
+                ScanInput::Reference(id, reference) => {
+                    self.submit(&signed, *id, Command::Scan { ticket: *id, scan }, reference, call).await
+                }
+                ScanInput::Code(code) => Box::pin(self.submit_code(&signed, scan, code, &found, call)).await,
+            }
         };
         let (ticket, committed) = attempt.run(&session.device_key, submit).await?;
 
@@ -153,6 +158,7 @@ impl Scanner {
             companions: saturating_u32(companions),
             companion_limit: found.companion_limit.min(companions_max.unwrap_or(u32::MAX)),
             log_index: committed.log_index,
+            session_lifetime_ms: ticket.session_lifetime_ms,
             number_match: ticket.needs_number_match(),
             context: ticket.context.as_deref().map(|requester| observation::compare(requester, &context)),
             is_during_incident: [ticket.id.region(), home].iter().any(|it| registry.linking.incident(*it).is_some()),
@@ -160,30 +166,48 @@ impl Scanner {
         Ok((reply, committed.nonce))
     }
 
-    async fn scan_submission(
+    async fn submit(
+        &self,
+        signed: &SignedRequest,
+        id: TicketId,
+        command: Command,
+        reference: &[u8],
+        call: &mut TrackedCall,
+    ) -> Result<(Arc<Ticket>, CommitResult), Failure> {
+        call.set_ticket(id);
+        let submission = Submission { reference: Some(reference.to_vec()), ..signed.submission(command) };
+        self.tickets.submit_step(&id, submission).await
+    }
+
+    /// Looks for the code among the account's own, then among those without an account.
+    async fn submit_code(
         &self,
         signed: &SignedRequest,
         scan: Scan,
-        input: &ScanInput,
+        code: &Code,
         account: &Account,
-    ) -> Result<(TicketId, Submission), Failure> {
-        let (id, command, reference) = match input {
-            ScanInput::Reference(id, reference) => (*id, Command::Scan { ticket: *id, scan }, reference.clone()),
-            ScanInput::Code(code) => {
-                // Only the account's own sessions may learn that it has a ticket.
-                if !self.proofs.is_valid(&scan.approver_key, METHOD_SCAN, &signed.proof, &input.arguments()) {
-                    return Err(Failure::new(Reason::ProofInvalid));
-                }
-                let ticket = match Box::pin(self.indexed_ticket(account, scan.home, code)).await? {
-                    Some(ticket) => ticket,
-                    None => Box::pin(self.latest_code_ticket(&scan)).await?,
-                };
-                // The leader of the ticket's shard checks the code and fills in `attempt_digest` and `is_correct`.
-                let command = Command::ScanCode { ticket, scan, attempt_digest: Digest([0; 32]), is_correct: false };
-                (ticket, command, code.letters().to_vec())
-            }
+        call: &mut TrackedCall,
+    ) -> Result<(Arc<Ticket>, CommitResult), Failure> {
+        // Only the account's own sessions may learn that it has a ticket, or use up its guesses.
+        if !self.proofs.is_valid(&scan.approver_key, METHOD_SCAN, &signed.proof, &scan_code(code)) {
+            return Err(Failure::new(Reason::ProofInvalid));
+        }
+        let found = match self.indexed_ticket(account, scan.home, code).await? {
+            Some(ticket) => Ok(Some(ticket)),
+            None => unbound_codes::find(&self.router, &self.admission, &account.id, code).await,
         };
-        Ok((id, Submission { reference: Some(reference), ..signed.submission(command) }))
+        // The failure of that search matters only if the account has no ticket of its own to try.
+        let explain = |failure: Failure| match &found {
+            Err(cause) if failure.reason == Reason::TicketNotFound => cause.clone(),
+            _ => failure,
+        };
+        let ticket = match found {
+            Ok(Some(ticket)) => ticket,
+            _ => self.latest_code_ticket(&scan).await.map_err(explain)?,
+        };
+        // The leader of the ticket's shard checks the code and fills in `attempt_digest` and `is_correct`.
+        let command = Command::ScanCode { ticket, scan, attempt_digest: Digest([0; 32]), is_correct: false };
+        self.submit(signed, ticket, command, code.letters(), call).await.map_err(explain)
     }
 
     /// Finds the ticket that has this code. Index entries stay behind when an account migrates.

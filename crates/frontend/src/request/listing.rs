@@ -17,6 +17,7 @@ pub(crate) fn listing(account: &Account, home_region: String, shard_time_ms: u64
         locked: account.locked_at_ms.is_some(),
         record_version: account.record_version,
         generation: account.generation(),
+        account_name: account.name.clone(),
     }
 }
 

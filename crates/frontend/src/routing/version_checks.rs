@@ -6,6 +6,7 @@ use kindred_core::cluster::features::Feature;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::{KeyType, PublicKey};
 use kindred_core::state_machine::command::Submission;
+use kindred_wire::convert;
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::ClusterView;
 use kindred_wire::status::{Failure, WHY};
@@ -71,6 +72,14 @@ impl VersionChecks {
         let has_version = self.cluster.cluster_version() > ClusterVersion::INITIAL;
         Ok(self.cluster.has_feature(feature)
             || (!has_version && !Box::pin(self.metadata.registry()).await?.settings.is_upgraded()))
+    }
+
+    /// Checks a request's `session_lifetime_ms`, and returns it.
+    pub(crate) async fn check_lifetime(&self, lifetime_ms: u64) -> Result<u64, Failure> {
+        if convert::decode_lifetime(lifetime_ms)? > 0 {
+            Box::pin(self.require(ClusterVersion::SESSION_LIFETIMES, "a session with a lifetime")).await?;
+        }
+        Ok(lifetime_ms)
     }
 
     /// Checks a key that is to become a session's. Sessions that have a P-256 key work whatever is enabled.

@@ -382,7 +382,7 @@ impl SessionService {
             }
         };
         let advice = match &answer {
-            Why::Ended(tombstone) => convert::end_reason_advice(tombstone.reason()),
+            Why::Ended(tombstone) => convert::tombstone_advice(tombstone),
             Why::Active(_) => "this session is live; if an app reports otherwise, renew its token",
             Why::Suspended(_) => SUSPENDED_ADVICE,
         };

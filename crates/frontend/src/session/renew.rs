@@ -89,7 +89,7 @@ impl Renewer {
         if account.locked_at_ms.is_some() {
             return Err(Failure::new(Reason::AccountLocked));
         }
-        let token = self.issuer.issue(home, shard, &account, session, audience).await?;
+        let token = self.issuer.issue(home, &read, &account, session, audience).await?;
         let reply = pb::RenewTokenReply {
             token: Some(token),
             clock_ahead_ms,

@@ -316,5 +316,6 @@ fn records(account: &Account, shard_time_ms: u64) -> pb::Records {
         auth_epoch: account.auth_epoch,
         locked: account.locked_at_ms.is_some(),
         companion_limit: account.companion_limit,
+        account_name: account.name.clone(),
     }
 }

@@ -10,6 +10,7 @@ mod features;
 mod handoff;
 mod key_types;
 mod lifecycle;
+mod logins;
 mod manage;
 mod middleware;
 mod pairing;

@@ -151,3 +151,14 @@ async fn gateway_replays_lost_revocations() {
     }
     assert!(!revoked.contains(&watch.session));
 }
+
+#[tokio::test(start_paused = true)]
+async fn lost_session_with_a_lifetime_is_not_readmitted() {
+    let fixture = Fixture::new().await;
+    let snapshot = fixture.cluster.groups.snapshot();
+    let temporary = fixture.client.clone().with_session_lifetime(Duration::from_secs(3_600));
+    let kiosk = fixture.cluster.join(&temporary, "ann").await.unwrap();
+    let token = fixture.token(&kiosk).await;
+    fixture.cluster.groups.recover(snapshot);
+    assert_eq!(fixture.renew(&kiosk, &token).await.unwrap_err(), Reason::ProofInvalid);
+}

@@ -15,6 +15,7 @@ use super::classify::{Class, classify};
 use super::counts::{Counts, origin, ticket_origin};
 use super::endings::{device_attempt, ending};
 use super::sessions::count_sign_out;
+use crate::health::OIDC_PLATFORM;
 use crate::health::monitor::Monitor;
 
 /// Every replica sees `event`, and `is_proposer` is true on at most one.
@@ -30,9 +31,12 @@ pub(in crate::health) fn count_event(monitor: &Monitor, shard: ShardId, event: &
 }
 
 fn count_link(monitor: &Monitor, shard: ShardId, link: &Link) {
-    monitor.handoffs.linked(shard, &link.companion);
+    let is_app_login = link.device.platform == OIDC_PLATFORM;
+    if !is_app_login {
+        monitor.handoffs.linked(shard, &link.companion);
+    }
     let (Some(ticket), Some(shards)) = (link.ticket, monitor.shards.upgrade()) else { return };
-    let is_repeat = link.lookalike_age_ms.is_some_and(|age_ms| age_ms < RELINK_MS);
+    let is_repeat = !is_app_login && link.lookalike_age_ms.is_some_and(|age_ms| age_ms < RELINK_MS);
     let result = if is_repeat { StepResult::Lost(REPEATED_LINK) } else { StepResult::Succeeded(None) };
     let home = shards.map().home(shard).map(|home| home.0.into());
     let origin =

@@ -49,7 +49,7 @@ impl SessionCall {
         Self { account: self.account.or_else(|| AccountId::new(account)), ..self }
     }
 
-    /// Counts a registration or the start of an account recovery, and returns its result.
+    /// Counts a registration, a join or the start of an account recovery, and returns its result.
     pub(crate) fn count_sign_in<T>(self, result: Result<T, Failure>) -> Result<T, Failure> {
         self.count(Step::SignIn, result.as_ref().err());
         result
@@ -131,8 +131,12 @@ pub(super) fn count_sign_out(monitor: &Monitor, sign_out: &SignOut) {
         [(labels::SIGNED_OUT_PLATFORM, &*device.platform), (labels::SIGNED_OUT_APP_VERSION, &device.app_version)];
     let mut labels: Labels = signed_out.into_iter().chain(backend.map(|name| (labels::BACKEND, name))).collect();
     let counts = monitor.counts.clone();
-    let reason = convert::end_reason(*reason).as_str_name();
+    let reason = convert::end_reason_name(*reason);
     counts.count_sign_out(reason);
+    // An expiry was planned, so it loses no user, however many come at once.
+    if reason == convert::SESSION_EXPIRED {
+        return;
+    }
     let account = account.clone();
     let linked_as = actor.as_ref().map(App::from);
     let is_by_device = linked_as.is_some();

@@ -139,6 +139,15 @@ impl Action for account::RevokeAccessRequest {
     }
 }
 
+impl Action for account::SetNameRequest {
+    type Reply = account::SetNameReply;
+
+    fn subject(&self) -> Option<Subject> {
+        // The name is personal data, and a log is not erased with the account.
+        Some(Subject::account(&self.account).with(format!("name_bytes={}", self.name.len())))
+    }
+}
+
 impl Action for account::LockRequest {
     type Reply = account::LockReply;
 

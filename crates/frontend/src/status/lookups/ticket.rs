@@ -80,6 +80,9 @@ fn explain(router: &ShardRouter, ticket: &Ticket, is_keyless: bool) -> (&'static
         (TicketState::Open, Method::Qr) => {
             ("OPEN", "Waiting for the user to scan the QR code with a device that is signed in.")
         }
+        (TicketState::Open, Method::UnboundCode) => {
+            ("OPEN", "Waiting for a user of any account to type the code on a device that is signed in.")
+        }
         (TicketState::Open, Method::Code { wrong_tries, .. }) => {
             let waiting = "Waiting for the user to type the code on a device that is signed in.";
             return ("OPEN", format!("{waiting} Wrong codes so far: {wrong_tries} of {}.", ticket.code_tries_max()));
@@ -126,6 +129,6 @@ fn account(ticket: &Ticket) -> Option<&AccountId> {
         (TicketState::Scanned(scan) | TicketState::Approved { scan, .. }, _) => Some(&scan.account),
         (TicketState::Linked { account, .. } | TicketState::Refused { account, .. }, _) => Some(account),
         (_, Method::Code { account, .. }) => Some(account),
-        (_, Method::Qr) => None,
+        (_, Method::Qr | Method::UnboundCode) => None,
     }
 }

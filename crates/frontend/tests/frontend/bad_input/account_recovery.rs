@@ -26,7 +26,7 @@ pub fn request(fixture: &Fixture, name: &str, case: Case) -> Vec<u8> {
 }
 
 /// The new key's proof, and that key as the request names it.
-fn by_new_key(
+pub fn by_new_key(
     fixture: &Fixture,
     case: Case,
     method: &str,

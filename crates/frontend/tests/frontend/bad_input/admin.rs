@@ -172,6 +172,9 @@ fn sample_bundle(id: AccountId) -> Bundle {
         activity: Default::default(),
         status_index: 0,
         connection: None,
+        joined: false,
+        lifetime_ms: 0,
+        expires_at_ms: 0,
     };
     let account = Account {
         set_digest: set_digest::empty(&id),
@@ -192,6 +195,8 @@ fn sample_bundle(id: AccountId) -> Bundle {
         account_recovery: None,
         awaits_primary: false,
         logins_revoked_wall_ms: 0,
+        name: String::new(),
+        signed_out_wall_ms: 0,
     };
     Bundle {
         account,

@@ -135,6 +135,7 @@ impl Fixture {
             "kindred.account.v1.Account" => account::request(self, name, case),
             "kindred.account.v1.AccountRecovery" => super::account_recovery::request(self, name, case),
             "kindred.account.v1.Lifecycle" => super::lifecycle::request(self, name, case),
+            "kindred.account.v1.Logins" => super::logins::request(self, name, case),
             "kindred.admin.v1.Accounts" => super::accounts::request(case),
             "kindred.admin.v1.Admin" | "kindred.admin.v1.Placement" => admin_calls::request(self, name, case),
             "kindred.admin.v1.Bootstrap" => kindred_wire::pb::admin::v1::InitRequest { dry_run: true }.encode_to_vec(),

@@ -84,12 +84,14 @@ async fn operator_calls_are_logged_if_their_row_says_so() {
 
     let sign_out = "kindred.account.v1.Lifecycle/SignOutPrimary";
     let replay = "kindred.events.v1.Events/ReplayWebhook";
+    let set_name = "kindred.account.v1.Logins/SetName";
     let account = "bob".into();
     let request_id = vec![1; 16].into();
     let by_operator = SignOutPrimaryRequest { account, request_id, end_companions: true, ..Default::default() };
     for (role, method, request, words) in [
         (Role::Gateway, sign_out, fixture.valid_request(sign_out), &[][..]),
         (Role::Operator, sign_out, by_operator.encode_to_vec(), &["bob", "end_companions=true"]),
+        (Role::Operator, set_name, fixture.valid_request(set_name), &["ann", "name_bytes=7"]),
         (Role::Operator, replay, fixture.valid_request(replay), &["push", "since_wall_ms=1"]),
     ] {
         fixture.send_as(role, method, request).await.unwrap();

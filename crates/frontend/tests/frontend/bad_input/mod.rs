@@ -12,6 +12,7 @@ mod fuzzing;
 mod handoff;
 mod lifecycle;
 mod linking;
+mod logins;
 mod memory;
 mod method_table;
 mod nonces;

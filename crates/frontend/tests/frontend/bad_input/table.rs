@@ -269,6 +269,20 @@ pub const TABLE: &[Row] = &[
         ],
     },
     Row {
+        method: "kindred.account.v1.Logins/Join",
+        shared: &[SIGNED, ACCOUNT_WRITE],
+        own: &[
+            (C::Empty, Field("proof")),
+            (C::Oversized, Field("session_lifetime_ms")),
+            (C::WrongLength, Field("device_key")),
+        ],
+    },
+    Row {
+        method: "kindred.account.v1.Logins/SetName",
+        shared: &[OPERATOR, ACCOUNT_WRITE, NAMES_ACCOUNT],
+        own: &[(C::Oversized, Field("account_name")), (C::WrongLength, Field("request_id"))],
+    },
+    Row {
         method: "kindred.admin.v1.Accounts/ListAccounts",
         shared: &[OPERATOR, ANY_REGION],
         own: &[

@@ -58,7 +58,13 @@ impl Consumer {
 }
 
 fn summary(of: &LinkedDevice, role: Role, device: &DeviceInfo) -> pb::EventSession {
-    pb::EventSession { id: raw(of.session.as_bytes()), role: role.into(), device: Some(convert::device(device)) }
+    pb::EventSession {
+        joined: false,
+        lifetime_ms: 0,
+        id: raw(of.session.as_bytes()),
+        role: role.into(),
+        device: Some(convert::device(device)),
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -91,6 +97,7 @@ async fn every_kind_of_event_arrives_with_its_fields() {
     let root = pb::EventActor { actor: Some(Actor::Operator("root".into())) };
     let ended = |session: &pb::EventSession, reason: EndReason, actor| {
         Kind::SessionEnded(pb::SessionEnded {
+            expired: false,
             session: Some(session.clone()),
             reason: reason.into(),
             actor: Some(actor),

@@ -1,6 +1,7 @@
 //! Pairing by typed code.
 
-use crate::support::{Cluster, FailAt, OPS, REGIONS, refusal_reason};
+use crate::support::{Cluster, FailAt, OPS, REGIONS, assert_advice, refusal_reason};
+use kindred_admission::limits::WRONG_CODES_PER_MINUTE;
 use kindred_client::{Approve, Client, Device, Error, LinkedDevice, Operator};
 use kindred_core::code::{Code, MatchNumber};
 use kindred_core::id::{AccountId, PublicKey, ShardId, TicketId};
@@ -63,6 +64,13 @@ async fn open(cluster: &Cluster, region: &str, account: &AccountId) -> Companion
     let opened = cluster.client(&[region]).open_code(&device, &requester(), account, cluster.request()).await.unwrap();
     let ticket = TicketId::from_slice(&opened.ticket).unwrap();
     Companion { device, opened, ticket }
+}
+
+async fn open_unbound(cluster: &Cluster, region: &str) -> Companion {
+    let device = cluster.device();
+    let client = cluster.client(&[region]);
+    let opened = client.open_code_without_account(&device, &requester(), cluster.request()).await.unwrap();
+    Companion { device, ticket: TicketId::from_slice(&opened.ticket).unwrap(), opened }
 }
 
 async fn try_code(cluster: &Cluster, phone: &mut LinkedDevice, code: &Code) -> Result<pb::ScanTicketReply, Error> {
@@ -343,13 +351,9 @@ async fn invalid_scan_or_open_names_field() {
         requester: None,
         method,
         account: raw(account),
+        session_lifetime_ms: 0,
     };
-    for (request, field) in [
-        (open(2, b""), "account"),
-        (open(2, &[1; 65]), "account"),
-        (open(0, b"ann"), "account"),
-        (open(77, b""), "method"),
-    ] {
+    for (request, field) in [(open(2, &[1; 65]), "account"), (open(0, b"ann"), "account"), (open(77, b""), "method")] {
         let status = pairing.open_ticket(request).await.unwrap_err();
         assert_eq!(metadata(&status)["field"], field);
     }
@@ -408,4 +412,55 @@ async fn only_the_latest_code_works_at_cluster_version_1() {
     let newer = open(&cluster, "north", &phone.account).await;
     assert_eq!(reason_and_tries(try_code(&cluster, &mut phone, &older.code()).await), mismatch(4));
     try_code(&cluster, &mut phone, &newer.code()).await.unwrap();
+}
+
+#[tokio::test]
+async fn code_without_an_account_goes_to_the_first_that_types_it() {
+    let (cluster, mut phone) = Cluster::with_account("east").await;
+    let mut bob = cluster.register("bob", "west").await;
+    let client = cluster.client(&["north"]);
+    // The account's own code does not get in the way.
+    open(&cluster, "north", &phone.account).await;
+    for region in REGIONS {
+        let companion = open_unbound(&cluster, region).await;
+        assert!(try_code(&cluster, &mut phone, &companion.code()).await.unwrap().number_match);
+        assert_eq!(refusal_reason(try_code(&cluster, &mut bob, &companion.code()).await), Reason::TicketAlreadyUsed);
+        let approval = companion.approve();
+        assert_eq!(refusal_reason(client.approve(&phone, &approval, cluster.request()).await), Reason::StepUpRequired);
+        client.approve_with_number(&phone, &approval, companion.number(), cluster.request()).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn region_that_is_down_breaks_only_its_own_codes() {
+    let (cluster, mut phone) = Cluster::with_account("east").await;
+    let lost = open_unbound(&cluster, "north").await;
+    for shard in cluster.groups.all().into_iter().filter(|shard| (100..200).contains(&shard.0)) {
+        cluster.groups.fail_queries(shard, Some(ShardError::Unavailable { retry_after_ms: 10 }));
+    }
+    assert_advice(try_code(&cluster, &mut phone, &lost.code()).await, Reason::TicketNotFound, "region north");
+    try_code(&cluster, &mut phone, &open_unbound(&cluster, "west").await.code()).await.unwrap();
+    let own = open(&cluster, "west", &phone.account).await;
+    assert_eq!(reason_and_tries(try_code(&cluster, &mut phone, &own.wrong(0)).await), mismatch(4));
+}
+
+#[tokio::test]
+async fn wrong_codes_are_limited_for_the_account_that_types_them() {
+    let (cluster, mut phone) = Cluster::with_account("east").await;
+    let mut stranger = LinkedDevice { device: cluster.device(), ..phone.clone() };
+    let companion = open_unbound(&cluster, "north").await;
+    // Neither a right code, nor a stranger's guess, nor a repeat counts.
+    try_code(&cluster, &mut phone, &open_unbound(&cluster, "north").await.code()).await.unwrap();
+    assert_eq!(refusal_reason(try_code(&cluster, &mut stranger, &companion.wrong(18)).await), Reason::ProofInvalid);
+    for n in (0..WRONG_CODES_PER_MINUTE as usize).chain([0]) {
+        assert_eq!(refusal_reason(try_code(&cluster, &mut phone, &companion.wrong(n)).await), Reason::TicketNotFound);
+    }
+    assert_advice(try_code(&cluster, &mut phone, &companion.code()).await, Reason::RateLimited, "wrong codes");
+
+    let mut bob = cluster.register("bob", "west").await;
+    try_code(&cluster, &mut bob, &open_unbound(&cluster, "north").await.code()).await.unwrap();
+    let own = open(&cluster, "north", &phone.account).await;
+    try_code(&cluster, &mut phone, &own.code()).await.unwrap();
+    cluster.advance(60_000);
+    try_code(&cluster, &mut phone, &companion.code()).await.unwrap();
 }

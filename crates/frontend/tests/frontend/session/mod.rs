@@ -1,6 +1,7 @@
 //! Tests of the session service.
 
 mod activity;
+mod lifetimes;
 mod reconcile;
 mod suspensions;
 mod tokens;

@@ -12,6 +12,7 @@ use kindred_core::linking::terms::StepUp;
 use kindred_health::latency::bucket;
 use kindred_health::limits::{REPEAT_MS, RETRY_GRACE_MS};
 use kindred_health::snapshot::{Cohort, SessionEvent, Stage};
+use kindred_health::steps::{self, Step};
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::ShardError;
 
@@ -401,4 +402,28 @@ async fn an_accounts_ticket_is_listed_although_its_shard_cannot_be_read() {
     let pairings = cluster.client(&[OPS]).pairings(&phone.account).await.unwrap();
     let [listed] = &pairings.tickets[..] else { panic!("{pairings:?}") };
     assert_eq!((&listed.ticket[..], listed.state.as_str()), (&ticket.0[..], "UNKNOWN"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn joins_app_logins_and_expiries_lose_no_user() {
+    let (cluster, mut phone) = Cluster::with_account("west").await;
+    let client = cluster.client(&["north"]);
+    cluster.join(&client, "ann").await.unwrap();
+    cluster.join(&client.clone().with_session_lifetime(Duration::from_secs(20)), "ann").await.unwrap();
+    let app = Requester { device: DeviceInfo { platform: "oidc".into(), ..Default::default() }, ..Default::default() };
+    for _ in 0..2 {
+        let device = cluster.device();
+        let qr = Qr::parse(&client.open(&device, &app, cluster.request()).await.unwrap().qr_payload).unwrap();
+        Companion { device, qr }.link(&cluster, &mut phone).await.unwrap();
+    }
+    for _ in 0..4 {
+        pass(&cluster, 15_000).await;
+        tokio::time::sleep(Duration::from_secs(2)).await;
+    }
+    let snapshot = snapshot(&cluster).await;
+    let counts = steps::totals(&snapshot.groups);
+    assert!(counts.iter().all(|count| count.losses.is_empty()), "{counts:?}");
+    assert!(counts.iter().any(|count| (count.step, count.succeeded) == (Step::SignIn, 3)), "{counts:?}");
+    assert_eq!(Vec::from_iter(snapshot.sign_outs), [("SESSION_EXPIRED".to_owned(), 1)]);
+    assert_eq!(cluster.client(&[OPS]).pairings(&phone.account).await.unwrap().handoffs, []);
 }

@@ -17,7 +17,7 @@ use kindred_core::id::{AccountId, ClusterId, RegionIndex, RequestId};
 use kindred_core::model::{Receipt, Requester};
 use kindred_frontend::middleware::router::{Router, Services};
 use kindred_frontend::tokens::signing::{NoVault, TokenSigner};
-use kindred_frontend::{ServiceLimits, WebhookSender, frontend, services_with};
+use kindred_frontend::{JoinMode, ServiceLimits, WebhookSender, frontend, services_with};
 use kindred_http::{Connection, Handler};
 use kindred_wire::caller::{Caller, Role};
 use kindred_wire::calls::RpcChannel;
@@ -78,7 +78,7 @@ pub fn routes(shards: Arc<dyn Shards>, failpoints: Arc<FailpointLog>, env: &Env)
 /// The settings of a test cluster's nodes.
 pub fn default_limits() -> ServiceLimits {
     let account_recovery_wait = Some(Duration::from_millis(RECOVERY_WAIT_MS));
-    ServiceLimits { account_recovery_wait, ..ServiceLimits::default() }
+    ServiceLimits { account_recovery_wait, join: JoinMode::Allowed, ..ServiceLimits::default() }
 }
 
 fn routes_with(
@@ -276,6 +276,12 @@ impl Cluster {
         let info = kindred_core::model::Device { platform: "android".into(), ..Default::default() };
         let client = self.client(&["north"]);
         client.register(&self.device(), &account, &info, home, self.request()).await.unwrap().0
+    }
+
+    /// Joins the account `name` with a new key.
+    pub async fn join(&self, client: &Client, name: &str) -> Result<LinkedDevice, Error> {
+        let account = AccountId::new(name.as_bytes()).unwrap();
+        client.join(&self.device(), &account, &Default::default(), &Default::default(), self.request()).await
     }
 
     /// Opens a ticket in `region` and scans it with `phone`.

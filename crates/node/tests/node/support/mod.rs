@@ -155,6 +155,7 @@ impl TestNode {
             snapshot_rate: 32 << 20,
             account_recovery_wait: None,
             reuses_deleted_ids: false,
+            join: kindred_node::JoinMode::Off,
             events: Default::default(),
             admission: kindred_admission::Config::default(),
             peers,

@@ -1,0 +1,52 @@
+//! What a gateway says, in a call's metadata, about the login that it has verified.
+
+use kindred_core::account::name;
+use kindred_wire::caller::{ACCOUNT_NAME_METADATA, LOGIN_AGE_METADATA};
+use kindred_wire::reason::Reason;
+use kindred_wire::status::{Failure, WHY};
+use tokio::time::Instant;
+use tonic::metadata::MetadataMap;
+
+use crate::request::reply::invalid;
+
+pub(super) struct ReportedLogin {
+    /// A lower bound, at the call's arrival.
+    pub(super) age_ms: Option<u64>,
+    /// The owner's name. An unusable one is dropped, because it must not keep the owner from signing in.
+    pub(super) name: Option<String>,
+    arrived: Instant,
+}
+
+impl ReportedLogin {
+    pub(super) fn of(metadata: &MetadataMap) -> Result<Self, Failure> {
+        let age_ms = metadata.get(LOGIN_AGE_METADATA).map(|value| {
+            let age_ms = value.to_str().ok().and_then(|text| text.trim().parse().ok());
+            age_ms.ok_or_else(|| invalid(LOGIN_AGE_METADATA).expecting("a whole number of ms, such as 2000"))
+        });
+        Ok(Self { age_ms: age_ms.transpose()?, name: usable_name(metadata), arrived: Instant::now() })
+    }
+
+    /// The age including the time that the call has taken; 0 if the gateway has not dated the login.
+    pub(super) fn age_now_ms(&self) -> u64 {
+        let elapsed_ms = u64::try_from(self.arrived.elapsed().as_millis()).unwrap_or(0);
+        self.age_ms.filter(|age_ms| *age_ms > 0).map_or(0, |age_ms| age_ms.saturating_add(elapsed_ms))
+    }
+}
+
+fn usable_name(metadata: &MetadataMap) -> Option<String> {
+    let bytes = metadata.get_bin(ACCOUNT_NAME_METADATA)?.to_bytes().ok()?;
+    String::from_utf8(bytes.into()).ok().filter(|text| !text.is_empty() && name::is_valid(text))
+}
+
+pub(super) fn explain_old_login(failure: Failure) -> Failure {
+    match failure.is_invalid("login") {
+        true => login_predates("the user's access was revoked"),
+        false => failure,
+    }
+}
+
+/// Returns the error that the public gateway gives for an old JWT, so that clients ask for a new login.
+pub(super) fn login_predates(event: &str) -> Failure {
+    let why = format!("the login is from before {event}; sign in again with `max_age=0`");
+    Failure::new(Reason::ProofInvalid).with("credential", "owner_token").with(WHY, why)
+}
