@@ -17,7 +17,7 @@ unexport CDPATH
 
 # Setup runs while this file is read, because the variables below depend on its results.
 ifneq ($(filter-out help,$(MAKECMDGOALS)),)
-SETUP := $(if $(filter test test-% %-test check check-% conformance example web dist site book screenshots,$(MAKECMDGOALS)),tests)
+SETUP := $(if $(filter test test-% %-test check check-% conformance example oidc web dist site book screenshots,$(MAKECMDGOALS)),tests)
 ifneq ($(shell scripts/setup $(SETUP) >&2 && echo ok),ok)
 $(error scripts/setup failed)
 endif
@@ -48,7 +48,7 @@ LINTED_SCRIPTS := scripts/build-previous scripts/check-protos scripts/write-fixt
 # With kindred-tests among the packages, dependencies get the same features as in a build of the whole workspace.
 SHARED := --package kindred --package kindred-tests
 NEXTEST = "$$(scripts/tool cargo-nextest)" nextest run
-LINTED_PYTHON := $(wildcard tests/backend tests/deploy tests/image tests/kubernetes) scripts/check-rust-api
+LINTED_PYTHON := $(wildcard examples/recipes/django tests/backend tests/deploy tests/image tests/kubernetes) scripts/check-rust-api
 NPM_PACKAGES := sdk/node_modules/.package-lock.json web/node_modules/.package-lock.json \
 	examples/login/node_modules/.package-lock.json site/node_modules/.package-lock.json
 # The releases with which every later commit stays compatible, as VERSION=COMMIT.
@@ -71,7 +71,7 @@ SCENARIO ?= default
 .PHONY: $(shell grep -oE '^[a-z-]+:' Makefile | tr -d :)
 
 example conformance test-android test-backend test-conformance test-deploy test-example test-firefox test-sdk \
-	test-waits test-web screenshots: export KINDRED_BIN := $(KINDRED)
+	test-oidc test-recipes test-waits test-web screenshots: export KINDRED_BIN := $(KINDRED)
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' Makefile | sed -E 's/^([a-z-]+):.*## /  make \1\t/' | expand -t 27
@@ -108,16 +108,22 @@ release: ## build all programs optimized and self-contained
 	@scripts/release
 
 # image-tools comes first, so that a machine that cannot build images fails before the long compilation.
-dist: image-tools site release ## write the archive, image, chart, packages, site and checksums to dist/; needs root
+dist: image-tools oidc site release ## write the archive, image, chart, packages, site and checksums to dist/; needs root
 	@scripts/dist "$(RELEASE_DIR)"
 
 image-tools:
 	@scripts/image setup
 
 image-test: export KINDRED_PROGRAMS := $(abspath $(PROGRAMS))
-image-test: image-tools ## build and run the images; needs root (PROGRAMS=directory skips compiling, IMAGE_TEST=pytest flags)
+image-test: image-tools oidc ## build and run the images; needs root (PROGRAMS=directory skips compiling, IMAGE_TEST=pytest flags)
 	@"$$(scripts/tool python)" -m pytest --verbose --capture=no -p no:cacheprovider \
 		-o tmp_path_retention_policy=failed tests/image $(IMAGE_TEST)
+
+oidc: oidc/dist/cli.js ## build the OpenID Connect provider
+
+oidc/dist/cli.js: sdk/node_modules/.package-lock.json oidc/node_modules/.package-lock.json \
+		$(shell find oidc/src sdk/src -type f)
+	@npm --prefix oidc run --silent build
 
 android: ## build the Android library, and print the path of its Maven repository
 	@scripts/android build
@@ -133,7 +139,7 @@ test: build $(NPM_PACKAGES) ## run the lints, and the tests that need only Rust,
 	@scripts/run-suites "test-timed test-sdk test-web" "test-conformance test-backend test-example" \
 		"nice test-pure" "nice test-docs check"
 
-test-slow: build $(NPM_PACKAGES) ## run the slow suites and those with special toolchains (SLOW_SUITES=names); needs root
+test-slow: build oidc $(NPM_PACKAGES) ## run the slow suites and those with special toolchains (SLOW_SUITES=names); needs root
 	@scripts/run-suites "$(filter-out $(COMPUTING_SUITES),$(SLOW_SUITES))" \
 		"nice $(filter $(COMPUTING_SUITES),$(SLOW_SUITES))"
 
@@ -173,7 +179,7 @@ crate-%:
 	@$(NEXTEST) $(SHARED) --package kindred-$* --lib $(addprefix --test ,$(call test_targets,$*)) \
 		-E 'package(kindred-$*)' --no-tests pass $(FILTER)
 
-test-deploy: build ## lint, render and validate the Helm chart and the kustomize base, and test the alert rules
+test-deploy: build oidc ## lint, render and validate the Helm chart and the kustomize base, and test the alert rules
 	@"$$(scripts/tool python)" -m pytest --quiet -p no:cacheprovider tests/deploy
 
 test-sdk: build $(NPM_PACKAGES) ## test the SDK in Node
@@ -184,6 +190,14 @@ test-web: build $(NPM_PACKAGES) ## test the demo app in Chromium
 
 test-example: build $(NPM_PACKAGES) ## test the example app in Chromium
 	@npm --prefix examples/login test
+
+test-oidc: build oidc ## lint the OpenID Connect provider, and test it in Chromium, on SQLite and PostgreSQL
+	@npm --prefix oidc run check
+	@npm --prefix oidc test
+
+test-recipes: build oidc examples/recipes/node_modules/.package-lock.json ## lint and test the recipes, and standard OpenID Connect clients
+	@npm --prefix examples/recipes run check
+	@npm --prefix examples/recipes test
 
 test-waits: build $(NPM_PACKAGES) ## run the tests of the SDK and the demo app that wait for an expiry or an outage
 	@npm --prefix sdk run test:slow & sdk=$$!; \

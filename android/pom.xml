@@ -9,7 +9,7 @@
   <packaging>jar</packaging>
 
   <name>Kindred for Android</name>
-  <description>Makes an Android app the primary device of a Kindred account.</description>
+  <description>Makes an Android app the primary device or a companion of a Kindred account.</description>
   <licenses>
     <license>
       <name>Apache-2.0</name>

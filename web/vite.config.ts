@@ -10,6 +10,7 @@ const resolve = {
   alias: {
     '@kindred/sdk/element': path('../sdk/src/element/index.ts'),
     '@kindred/sdk/link': path('../sdk/src/link.ts'),
+    '@kindred/sdk/react': path('../sdk/src/react.ts'),
     '@kindred/sdk': path('../sdk/src/index.ts'),
   },
 };

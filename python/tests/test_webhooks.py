@@ -113,3 +113,10 @@ def test_fault_events(name, kind, end):
     body = json.dumps({"id": "evt_1", "type": name, "timestamp": "2026-01-02T03:04:05.678Z", "data": data}).encode()
     event = verify_webhook(*signed(body), OTHER_SECRET)
     assert event == kind("evt_1", name, event.timestamp, data, **fields)
+
+
+@pytest.mark.parametrize(("fields", "expected"), [({}, (False, None)), ({"joined": True, "lifetime_ms": 9}, (True, 9))])
+def test_sessions_of_old_and_new_nodes(fields, expected):
+    data = {"account": "a", "sequence": 1, "set_version": 2, "approver": None, "session": SESSION | fields}
+    event = events.parse_event({"id": "1", "type": "session.linked", "timestamp": "2026-01-02T03:04:05Z", "data": data})
+    assert (event.session.joined, event.session.lifetime_ms) == expected

@@ -7,11 +7,12 @@ import { join } from 'node:path';
 import process from 'node:process';
 
 // A file's descriptor is one string, which a bundler cannot trim. So src/gen/link has only what a login page calls.
-const LINK_METHODS = [
+const LINK_TYPES = [
   'kindred.account.v1.Account.GetCluster',
   'kindred.pairing.v1.Pairing.CancelTicket',
   'kindred.pairing.v1.Pairing.OpenTicket',
   'kindred.pairing.v1.Pairing.WatchTicket',
+  'kindred.session.v1.ListSessionsReply',
   'kindred.session.v1.Nonces.GetNonce',
   'kindred.status.v1.Status.Diagnose',
   'kindred.status.v1.Status.GetSummary',
@@ -19,22 +20,21 @@ const LINK_METHODS = [
 
 // Fields of those calls that the SDK neither sends nor reads. The decoder skips them.
 const UNUSED_FIELDS = {
+  GetClusterReply: ['regions', 'region', 'instance'],
   GetNonceReply: ['first_slot', 'slot_count'],
+  CancelTicketReply: ['cancelled', 'refused'],
   Offered: ['reference'],
   OpenTicketReply: ['watch_secret', 'reference'],
-  Receipt: [
-    'session',
-    'seq',
-    'version_before',
-    'version_after',
-    'digest_after',
-    'sessions_before',
-    'sessions_after',
-    'log_index',
-  ],
   Requester: ['location'],
   Token: ['expires_after_ms'],
   WatchTicketRequest: ['watch_secret'],
+};
+
+// Messages of which it reads only these fields.
+const USED_FIELDS = {
+  ListSessionsReply: ['sessions', 'account_name'],
+  Receipt: ['policy_version'],
+  SessionRecord: ['session', 'linked_wall_ms', 'lifetime_ms'],
 };
 
 function buf(args, input) {
@@ -47,24 +47,32 @@ function buf(args, input) {
 
 function generate(output) {
   buf(['generate', '--output', output]);
-  const types = LINK_METHODS.flatMap((name) => ['--type', name]);
+  const types = LINK_TYPES.flatMap((name) => ['--type', name]);
   const image = JSON.parse(buf(['build', '../proto', ...types, '--exclude-source-info', '--output', '-#format=json']));
   // A file's options name its Go and Java packages.
   for (const file of image.file) delete file.options;
   for (const message of image.file.flatMap((file) => file.messageType ?? [])) {
-    message.field = message.field?.filter(({ name }) => !UNUSED_FIELDS[message.name]?.includes(name));
+    const isUsed = ({ name }) =>
+      USED_FIELDS[message.name]?.includes(name) ?? !UNUSED_FIELDS[message.name]?.includes(name);
+    message.field = message.field?.filter(isUsed);
   }
-  buf(['generate', '-#format=json', '--template', 'buf.gen.link.yaml', '--output', output], JSON.stringify(image));
+  // Only the listing uses this message, and a login page loads the listing's file in the background.
+  const messagesOf = (file) => image.file.find(({ name }) => name === `kindred/session/v1/${file}.proto`).messageType;
+  const index = messagesOf('model').findIndex(({ name }) => name === 'SessionRecord');
+  messagesOf('session').push(...messagesOf('model').splice(index, 1));
+  // Filtering again drops the types that only the removed fields used.
+  const trimmed = buf(['build', '-#format=json', ...types, '--output', '-'], JSON.stringify(image));
+  buf(['generate', '-', '--template', 'buf.gen.link.yaml', '--output', output], trimmed);
   for (const [name, code] of readCode(join(output, 'src/gen'))) {
     if (/^(link|google)\//.test(name))
       writeFileSync(join(output, 'src/gen', name), withCompressibleDescriptor(name, code));
   }
 }
 
-/** Percent-encodes the file's descriptor, for `toBase64` in src/encoding/descriptor.ts. */
+/** Writes the file's descriptor with one character per byte, for `toBase64` in src/encoding/descriptor.ts. */
 function withCompressibleDescriptor(name, code) {
   const src = '../'.repeat(name.split('/').length);
-  const escape = (byte) => `%${Buffer.from(byte, 'latin1').toString('hex')}`;
+  const escape = (byte) => `\\x${Buffer.from(byte, 'latin1').toString('hex')}`;
   const encode = (base64) =>
     Buffer.from(base64, 'base64')
       .toString('latin1')

@@ -3,6 +3,7 @@ import { Observable } from './concurrency/observable.js';
 import { type DeviceKey, generateKey, handleOf, PARAMETERS, type Sign, sign } from './crypto/keys.js';
 import type { SignerKeys } from './crypto/signer.js';
 import { hex, parseId } from './encoding/bytes.js';
+import type { keepLinkExtras } from './enrollment/link-extras.js';
 import { hasReason, invalid, KindredError } from './errors.js';
 import { CALL_TIMEOUT_MS } from './limits.js';
 import { checkPlatform } from './platform.js';
@@ -13,6 +14,7 @@ import type { TombstoneType } from './rpc/status.js';
 import type { diagnose } from './status/diagnose.js';
 import type { status } from './status/summary.js';
 import { indexedDbStorage } from './storage/indexed-db.js';
+import type { LinkedPhase } from './storage/record.js';
 import { Store } from './storage/store.js';
 import type { Algorithm, CallOptions, Connection, Failure, Fetch, KindredOptions } from './types.js';
 import type { LinkRequest, Pairing } from './types.js';
@@ -35,6 +37,7 @@ export type Publish = (change: Partial<LiveState>) => void;
 export interface Parts {
   diagnose: typeof diagnose;
   status: typeof status;
+  keepLinkExtras: (...args: Parameters<typeof keepLinkExtras>) => Promise<Partial<LinkedPhase> | undefined>;
   signerKeys?: SignerKeys;
   tombstone?: TombstoneType;
   /** Wraps the `fetch` that reaches the gateway. */

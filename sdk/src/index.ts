@@ -16,4 +16,5 @@ export type { AuthorizationHeaders } from './session/authorization.js';
 export type * from './status/types.js';
 export { indexedDbStorage } from './storage/indexed-db.js';
 export { type KindredStorage, memoryStorage, type StorageKey } from './storage/storage.js';
+export { tabStorage } from './storage/tab.js';
 export type * from './types.js';

@@ -6,10 +6,11 @@ import { appBytes } from './crypto/app-signature.js';
 import { publicKeyOf } from './crypto/keys.js';
 import { SignerKeys } from './crypto/signer.js';
 import { hex } from './encoding/bytes.js';
-import { abandonRecovery, becomePrimary, confirmRecovery, startRecovery } from './enrollment/recovery.js';
+import { keepLinkExtras } from './enrollment/link-extras.js';
+import { abandonRecovery, confirmRecovery, startRecovery } from './enrollment/recovery.js';
 import { register } from './enrollment/register.js';
 import { scan } from './enrollment/scan.js';
-import { startSignIn } from './enrollment/sign-in.js';
+import { afterLogin, joinByLogin, startSignIn } from './enrollment/sign-in.js';
 import { TombstoneSchema } from './gen/kindred/session/v1/model_pb.js';
 import { Handoffs } from './handoff/handoffs.js';
 import { withLabels } from './labels/headers.js';
@@ -25,8 +26,16 @@ import { Tokens } from './session/tokens.js';
 import { diagnose } from './status/diagnose.js';
 import { signOutWarning, status } from './status/summary.js';
 import type { SignOutWarning } from './status/types.js';
-import type { Algorithm, CallOptions, ConfirmOptions, Device, KindredOptions } from './types.js';
-import type { RecoverOptions, RegisterOptions, ScannedRequest, Session, SignOutOptions } from './types.js';
+import type { LinkedPhase } from './storage/record.js';
+import type { Algorithm, CallOptions, ConfirmOptions, Device, JoinOptions, KindredOptions } from './types.js';
+import type {
+  RecoverOptions,
+  RegisterOptions,
+  ScannedRequest,
+  Session,
+  SignInOptions,
+  SignOutOptions,
+} from './types.js';
 
 /**
  * One device of an account. Clients that share a storage, such as the tabs of a browser, are the same device.
@@ -61,7 +70,7 @@ export class Kindred extends Client {
    */
   static async open(options: KindredOptions): Promise<Kindred> {
     const signerKeys = options.signer ? new SignerKeys(options.signer) : undefined;
-    const parts = { diagnose, status, signerKeys, tombstone: TombstoneSchema, wrapFetch: withLabels };
+    const parts = { diagnose, status, keepLinkExtras, signerKeys, tombstone: TombstoneSchema, wrapFetch: withLabels };
     return new Kindred(await Context.open(options, parts), new Tokens());
   }
 
@@ -76,6 +85,8 @@ export class Kindred extends Client {
    * recovery does not wait if the last primary signed out, or if the cluster trusts the login. Otherwise the call
    * returns after `approveRecovery` on the old phone, or after the waiting period. Safe to repeat.
    *
+   * With `ifOwned: 'join'`, it joins an account that has a primary, and replaces no device.
+   *
    * The SDK does not verify `ownerToken`. The public gateway does, but that of `kindred dev` lets anyone in.
    *
    * @throws {@link KindredError} with RECOVERY_OBJECTED if a device objects, RECOVERY_ENDED if the recovery ends in
@@ -84,19 +95,32 @@ export class Kindred extends Client {
    * @example
    * {@includeCode ../examples/device.ts#sign-in}
    */
-  signIn(options: RecoverOptions): Promise<Session> {
+  signIn(options: SignInOptions): Promise<Session> {
     const ctx = this.#ctx;
-    return becomePrimary(ctx, options, (signal) => startSignIn(ctx, this.#tokens, options, signal)).then(toSession);
+    return afterLogin(ctx, options, (signal) => startSignIn(ctx, this.#tokens, options, signal)).then(this.#toSession);
+  }
+
+  /**
+   * Adds this device as a companion after the app's login, and ends no other session. If the account does not exist,
+   * it is created without a primary. If the nodes have `accounts.join = "approval"`, the call passes a code to
+   * `onCode`, and waits as {@link link} does. Safe to repeat, also after a reload and in several tabs.
+   *
+   * @throws {@link KindredError} with CALLER_NOT_ALLOWED if `accounts.join` is off, COMPANION_LIMIT_REACHED, or
+   * PROOF_INVALID if the login is too old, or older than the account's last sign-out.
+   */
+  join(options: JoinOptions): Promise<Session> {
+    const ctx = this.#ctx;
+    return afterLogin(ctx, options, (signal) => joinByLogin(ctx, this.#tokens, options, signal)).then(this.#toSession);
   }
 
   /** Creates an account with this device as its primary. Safe to repeat after a timeout or crash. */
   register(options: RegisterOptions): Promise<Session> {
-    return this.#ctx.run(options, (signal) => register(this.#ctx, options, signal)).then(toSession);
+    return this.#ctx.run(options, (signal) => register(this.#ctx, options, signal)).then(this.#toSession);
   }
 
   /** Makes this device the primary of an existing account. Returns after the waiting period, or an approval. */
   recover(options: RecoverOptions): Promise<Session> {
-    return becomePrimary(this.#ctx, options, (signal) => startRecovery(this.#ctx, options, signal)).then(toSession);
+    return afterLogin(this.#ctx, options, (signal) => startRecovery(this.#ctx, options, signal)).then(this.#toSession);
   }
 
   /** Lets this device's recovery complete during an incident. The id is `state.failure.incident.id`. */
@@ -290,6 +314,8 @@ export class Kindred extends Client {
     const ctx = this.#ctx;
     return ctx.sign(ctx.key, appBytes(purpose, bytes), 'App', ctx.lifetime.signal);
   }
+
+  readonly #toSession = (phase: LinkedPhase): Session => toSession(phase, this.state.clockAheadMs);
 
   #asSession<T>(options: CallOptions | undefined, work: (me: Identity, signal: AbortSignal) => Promise<T>) {
     return this.#ctx.run(options, (signal) => work(new Identity(this.#ctx), signal));

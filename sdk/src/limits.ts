@@ -9,6 +9,8 @@ export const ENVELOPE_BYTES_MAX = 64 * 1024;
 export const PASTED_CODE_BYTES_MAX = 256;
 export const CHUNKS_MAX = 65_536;
 export const COMPANION_LIMIT_MAX = 64;
+export const LIFETIME_MS_MIN = 1_000;
+export const LIFETIME_MS_MAX = 365 * 86_400_000;
 
 /** Longest text that is searched for a QR payload. */
 export const PASTED_QR_CHARS_MAX = 64 * 1024;

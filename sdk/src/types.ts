@@ -5,7 +5,7 @@ import type { Attempt, Incident } from './status/types.js';
 
 /** The type of a device key. P-256 keys sign with ECDSA and SHA-256. */
 export type Algorithm = 'P-256' | 'Ed25519';
-/** The `primary` is the phone that passed the app's login. A `companion` was approved by a linked device. */
+/** The `primary` is the phone that controls the account. Every other device is a `companion`. */
 export type Role = 'primary' | 'companion';
 /** Whether the background work reaches the cluster. `reconnecting` never means that the session has ended. */
 export type Connection = 'online' | 'reconnecting';
@@ -14,7 +14,10 @@ export type EndReason = keyof typeof EndReasonEnum;
 
 /** A device's self-reported description. Treat it as untrusted text. */
 export interface DeviceDescription {
-  /** A name that the owner recognizes, such as "Firefox on Windows". At most 128 bytes of UTF-8; empty by default. */
+  /**
+   * A name that the owner recognizes, of at most 128 bytes of UTF-8. A browser's default is like "Firefox on Windows".
+   * Elsewhere it is empty.
+   */
   name: string;
   /** At most 64 bytes. Defaults to `web`, `node` or `react-native`. */
   platform: string;
@@ -142,13 +145,20 @@ export interface SignOutOptions extends ConfirmOptions {
 
 /** Options of {@link Kindred.link}. Always handle `onNumber`, because the operator can require a number match. */
 export interface LinkOptions extends CallOptions {
-  /** Links to this account by typed code instead of by QR code. */
+  /**
+   * `code` shows a code to type instead of a QR code. Without `account`, the first account to type it gets the device.
+   * A cluster before version 4 refuses that with INVALID_REQUEST, whose `field` is `account` or `cluster_version`.
+   */
+  method?: 'qr' | 'code';
+  /** Links by a typed code that works only for this account. */
   account?: string;
+  /** Ends the session after this time, from 1 s to 365 days. The approver may shorten it. Needs cluster version 4. */
+  lifetimeMs?: number;
   /** Overrides the description given to `open`. */
   device?: Partial<DeviceDescription>;
   /** Called with the text of the QR code, and again whenever it rotates. */
   onQr?: (payload: string, pairing: Pairing) => void;
-  /** With `account`: called with the code that the user types on a linked device. */
+  /** Called with the code that the user types on a linked device. */
   onCode?: (code: string, pairing: Pairing) => void;
   /** Called after the scan with the number that both screens must show: always for a code, by policy for a QR code. */
   onNumber?: (number: string, pairing: Pairing) => void;
@@ -164,7 +174,26 @@ export interface RegisterOptions extends CallOptions {
   device?: Partial<DeviceDescription>;
 }
 
-/** Options of {@link Kindred.signIn} and {@link Kindred.recover}. */
+/** Options of {@link Kindred.join}. */
+export interface JoinOptions extends RegisterOptions {
+  /** Ends the companion's session after this time, from 1 s to 365 days. A primary has no lifetime. */
+  lifetimeMs?: number;
+  /** Called if a linked device must approve, with the code that the user types there. */
+  onCode?: (code: string, pairing: Pairing) => void;
+  /** Called once that code was typed, with the number that both screens must show. */
+  onNumber?: (number: string, pairing: Pairing) => void;
+}
+
+/** Options of {@link Kindred.signIn}. */
+export interface SignInOptions extends RecoverOptions, JoinOptions {
+  /**
+   * What to do if another device is the primary. `recover`, the default, replaces it. `join` leaves it alone, and adds
+   * this device as a companion, as {@link Kindred.join} does.
+   */
+  ifOwned?: 'recover' | 'join';
+}
+
+/** Options of {@link Kindred.recover}. */
 export interface RecoverOptions extends RegisterOptions {
   /** Also ends all companions. By default they are kept. */
   endCompanions?: boolean;
@@ -178,6 +207,11 @@ export interface ApproveOptions extends CallOptions {
   envelope?: Uint8Array;
   /** Id of a session that the new one replaces. */
   replaces?: string;
+  /**
+   * Ends the new session after this time, from 1 s to 365 days. It ends sooner if the companion asked for less, or if
+   * this device's own lifetime ends sooner. Needs cluster version 4.
+   */
+  lifetimeMs?: number;
 }
 
 /** A scanned ticket that waits for the owner's decision. */
@@ -198,6 +232,8 @@ export interface ScannedRequest {
   number?: string;
   /** The deadline for the decision, on this device's `Date.now()` clock. */
   expiresAt: number;
+  /** The longest lifetime that the companion wants for its session, as a shared computer does. */
+  lifetimeMs?: number;
   /** The number of companions that the account has. */
   companions: number;
   /** How many companions the account may have. At the limit, unlink one first or approve with `replaces`. */
@@ -244,10 +280,19 @@ export interface Receipt {
 export interface Session {
   /** The user's id in your app. */
   account: string;
+  /**
+   * The owner's name, if your app has supplied one. Display it as text. A new primary learns it a moment after its
+   * sign-in, in {@link State.session}.
+   */
+  accountName?: string;
   /** 32 hexadecimal digits. It survives token renewals and key rotations. */
   id: string;
-  /** `companion` after `link`, and `primary` after `signIn`, `register` or `recover`. */
+  /** `companion` after `link` or `join`, and `primary` after `register` or `recover`. */
   role: Role;
+  /** True if a login added this device, without an approval. */
+  joined?: boolean;
+  /** When the session ends, if it has a lifetime. On this device's `Date.now()` clock. */
+  expiresAt?: number;
   /** The ticket that linked this companion. */
   ticket?: string;
   /** Version of the linking policy that applied to that ticket. Absent for the built-in policy. */
@@ -258,7 +303,7 @@ export interface Session {
 
 /** A link in progress, as the companion sees it. Its times are on this device's `Date.now()` clock. */
 export interface Pairing {
-  /** `code` if `link` was given an account. */
+  /** Whether the user scans or types the code. */
   method: 'qr' | 'code';
   /**
    * What the pairing waits for:
@@ -269,7 +314,7 @@ export interface Pairing {
    * - `approved`: the new session.
    */
   step: 'opening' | 'offered' | 'scanned' | 'approved';
-  /** With a typed code: the account to link to. */
+  /** The only account for which the typed code works, if it has one. */
   account?: string;
   /** The id of this pairing in hexadecimal, once the cluster has opened it. */
   ticket?: string;
@@ -297,6 +342,10 @@ export interface Device extends DeviceDescription {
   current: boolean;
   /** Whether the primary has protected it from other companions and from idle expiry. */
   pinned: boolean;
+  /** True if a login added it, without an approval. */
+  joined?: boolean;
+  /** When the session ends, if it has a lifetime. On this device's `Date.now()` clock. */
+  expiresAt?: number;
   /** When the session began, on this device's `Date.now()` clock. */
   linkedAt: number;
   /** When the session was last used, on this device's `Date.now()` clock. Accurate to a day. */
@@ -337,8 +386,14 @@ export interface Recovery {
 export interface SignedOut {
   /** The account to which the device belonged. */
   account: string;
-  /** A stable code, from which you can choose your own text. */
+  /** The owner's name, as the device last knew it. */
+  accountName?: string;
+  /** A stable code, from which you can choose your own text. Check {@link expired} first. */
   reason: EndReason;
+  /** True if the session reached the end of its lifetime. `reason` is then SELF_LOGOUT. */
+  expired?: boolean;
+  /** Your backend's code for the sign-out, such as `password_changed`, if it passed `showReason`. */
+  appReason?: string;
   /** On this device's `Date.now()` clock. Absent if the tombstone has been reduced to a stub. */
   endedAt?: number;
   /** Who ended the session. */
@@ -404,6 +459,8 @@ export interface State {
   busy?: Busy;
   /** Set while the status is `linked`. */
   session?: Session;
+  /** The owner's name while the status is `linked`, if your app has supplied one. Display it as text. */
+  accountName?: string;
   /** The account's live sessions, ordered by link time. After the primary's sign-out, none is the primary. */
   devices: Device[];
   /** Whether an operator or the app's backend has locked the account. */

@@ -44,6 +44,12 @@ test('in a cluster upgraded from 0.1.0, devices take the key type that it accept
   expect((await refusal(insisting.register({ account: newAccount() }))).advice).toContain('upgrade.p256_keys');
   await phone.rotateKey();
   expect([phone.deviceKey!.length, laptop.deviceKey!.length]).toEqual([32, 32]);
+
+  // Joining is off by default, and the refusal starts no recovery.
+  const tablet = await open('tablet', { url, algorithm: 'Ed25519' });
+  const refused = await refusal(tablet.signIn({ account: phone.state.session!.account, ifOwned: 'join' }));
+  expect(refused).toMatchObject({ reason: 'CALLER_NOT_ALLOWED', metadata: { join: 'off' } });
+  expect(await phone.objectToRecovery()).toBe(false);
 });
 
 /** Opens the stored phone and laptop, lets them finish their handoff, and returns the phone. */

@@ -16,7 +16,7 @@ let url: string;
 let dev: ReturnType<typeof start>;
 beforeAll(async () => {
   const flags = ['--port', '0', '--output', 'json', '--log', 'error', '--recovery-wait', '72h', '--reuse-deleted-ids'];
-  dev = start(kindredBin(), ['dev', ...flags]);
+  dev = start(kindredBin(), ['dev', ...flags], { env: { ...process.env, KINDRED_ACCOUNTS__JOIN: 'approval' } });
   ({ url } = JSON.parse(await dev.nextLine()));
 });
 afterAll(() => dev.stop());
@@ -279,4 +279,25 @@ describe('moving to a new phone', () => {
     expect(parseCheckCode('１２３４５６')).toBe('123456');
     expect(() => parseCheckCode(123456 as never)).toThrow('as text');
   });
+});
+
+test('a join that needs an approval keeps one code in all tabs and after a reload', async () => {
+  const phone = await newPhone({ url });
+  const storage = memoryStorage();
+  const codes: string[] = [];
+  const onCode = (code: string) => codes.push(code);
+  const login = { account: phone.state.session!.account, ifOwned: 'join', lifetimeMs: HOUR_MS, onCode } as const;
+  const tabs = [await open('tablet', { url, storage }), await open('tablet', { url, storage })];
+  const closed = tabs.map((tab) => refusal(tab.signIn(login)));
+  await expect.poll(() => codes).toHaveLength(2);
+  await Promise.all([...tabs.map((tab) => tab.close()), ...closed]);
+
+  const joining = (await open('tablet', { url, storage })).join(login);
+  await expect.poll(() => codes).toEqual(Array(3).fill(codes[0]));
+  await expect.poll(() => phone.state.linkRequest?.device.name).toBe('tablet');
+  const request = await phone.scan(codes[0]);
+  expect(request.lifetimeMs).toBe(HOUR_MS);
+  const { id } = await request.approve();
+  expect(await joining).toMatchObject({ id, role: 'companion' });
+  expect(phone.state.recovery).toBeUndefined();
 });

@@ -62,6 +62,12 @@ test("the README's code links a device", async () => {
   expect(await node(['companion.mjs']).nextLine()).toBe('Linked to ann');
 });
 
+test('the React entry point is a client module, and installs no React', () => {
+  const code = readFileSync(join(cwd, 'node_modules/@kindred/sdk/dist/react.js'), 'utf8');
+  expect(code.replace(/^\/\*.*?\*\/\s*/s, '')).toMatch(/^'use client'/);
+  expect(readdirSync(join(cwd, 'node_modules'))).not.toContain('react');
+});
+
 test('the code of SERVER.md checks requests, sockets and webhooks', async () => {
   const { packages } = JSON.parse(readFileSync(join(sdk, 'package-lock.json'), 'utf8'));
   await install(...['express', 'ws'].map((name) => `${name}@${packages[`node_modules/${name}`].version}`));

@@ -17,7 +17,7 @@ use crate::workload::checks::log_checks::{self, LogObserver};
 use crate::workload::checks::{model, routing};
 use crate::workload::clients::{NodeClients, revocations};
 use crate::workload::events::SimEndpoint;
-use crate::workload::operations::{forgery, life_cycle, single_attempts, succession};
+use crate::workload::operations::{forgery, joins, life_cycle, single_attempts, succession};
 use crate::workload::plan::{self, ClientFault, Filter, PlannedFault};
 use crate::workload::run_state::RunState;
 use crate::workload::runner::{self, Runner};
@@ -197,7 +197,8 @@ fn check_run(world: &World, run_state: &RunState, spec: &WorkloadSpec) -> Summar
     let milestones = spec.drills.iter().flat_map(|drill| drill.milestones());
     let milestones = milestones.map(|name| (name.to_owned(), steps(name) as u64));
     let reached = spec.milestones.iter().map(|milestone| (milestone.name().to_owned(), world.reached(*milestone)));
-    let mut checkers = CheckerCounts::of(drills::COUNTED.into_iter().chain(workload::events::RULES).chain([
+    let rules = drills::COUNTED.into_iter().chain(workload::events::RULES).chain(joins::RULES);
+    let mut checkers = CheckerCounts::of(rules.chain([
         revocations::AWAIT_RULE,
         forgery::RULE,
         life_cycle::RULE,

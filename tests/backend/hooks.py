@@ -2,6 +2,7 @@
 
 import io
 import json
+import re
 import time
 from typing import Any
 
@@ -12,6 +13,8 @@ from schemathesis.core.failures import Failure
 from schemathesis.openapi.checks import RejectedPositiveData
 
 ACCOUNT_BYTES_MAX = 64
+NAME_BYTES_MAX = 256
+NOT_IN_A_NAME = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
 NDJSON = "application/x-ndjson"
 
 
@@ -37,11 +40,13 @@ def before_call(context: schemathesis.HookContext, case: schemathesis.Case, kwar
 def filter_failure(
     context: schemathesis.HookContext, failure: Failure, case: schemathesis.Case, response: schemathesis.Response
 ) -> bool:
-    """The schema admits an account id with too many bytes, an invented cursor and a time in the future."""
+    """The schema admits an account id with too many bytes, any name, an invented cursor and a time in the future."""
     if not isinstance(failure, RejectedPositiveData):
         return True
     body = case.body if isinstance(case.body, dict) else {}
+    name = body.get("name", "")
     excuses = {
+        "invalid name": len(name.encode()) > NAME_BYTES_MAX or bool(NOT_IN_A_NAME.search(name)),
         "invalid account": len(body.get("account", "").encode()) > ACCOUNT_BYTES_MAX,
         "cursor is damaged": bool(body.get("cursor")),
         "invalid since_ms": (body.get("since_ms") or 0) > time.time() * 1000,

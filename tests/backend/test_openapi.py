@@ -79,6 +79,7 @@ def test_successful_replies_and_stream_lines_match_their_schemas(cluster: Cluste
 
     phone = [cluster.program, "phone", "--plaintext", "--address", cluster.info["nodes"][0]["gateway"]]
     subprocess.run([*phone, "register", "ann"], cwd=tmp_path, env=environment(), check=True, timeout=WAIT_SECONDS)
+    assert call("/v1/set-name", {"account": "ann", "name": "Ann"}) == [{}]
     [listed] = call("/v1/list-sessions", {"account": "ann"})
     [session] = [session["id"] for session in listed["sessions"]]
     change = {"account": "ann", "reason": "test"}
@@ -103,4 +104,4 @@ def test_schemathesis_finds_no_fault(cluster: Cluster, tmp_path: Path) -> None:
     command += ["--checks=all", f"--header=Authorization: {cluster.authorization}"]
     variables = {**environment(), "PYTHONPATH": str(HERE), "PYTHONDONTWRITEBYTECODE": "1"}
     result = subprocess.run(command, cwd=tmp_path, env=variables, capture_output=True, text=True, timeout=WAIT_SECONDS)
-    assert result.returncode == 0 and "Tested: 10" in result.stdout, result.stdout + result.stderr
+    assert result.returncode == 0 and "Tested: 11" in result.stdout, result.stdout + result.stderr

@@ -53,6 +53,11 @@ certificate = "/var/lib/kindred/tls/main-0.pem"
 key = "/var/lib/kindred/tls/main-0.key"
 trust = "/var/lib/kindred/tls/ca.pem"
 """
+OIDC_CONFIG = """
+issuer = "http://{0}"
+kindred = {{ gateway_url = "http://{1}", backend_url = ["http://{1}"], backend_key = "{2}" }}
+clients = [{{ client_id = "tv", client_name = "TV", public = true, device_grant = true }}]
+"""
 
 
 def tracked_files() -> list[str]:
@@ -181,6 +186,21 @@ def test_server_runs_a_node_that_serves_calls(server: Image, chart_user: tuple[i
         registered = json.loads(container.run("phone", "register", "alice", "--output=json", *flags))
         assert registered["session"] in container.run("phone", "list", "--output=json", *flags)
     assert {file.stat().st_uid for file in (state / "data").iterdir()} == {chart_user[0]}
+
+
+def test_oidc_provider_starts_without_a_cluster(chart_user: tuple[int, int], tmp_path: Path) -> None:
+    subprocess.run([ROOT / "scripts/image", "oidc", tmp_path / "image.tar"], check=True)
+    image = Image(tmp_path / "image.tar")
+    assert image.config["User"] == "{}:{}".format(*chart_user)
+    own, cluster = free_addresses(2)
+    settings = tmp_path / "kindred-oidc.toml"
+    settings.write_text(OIDC_CONFIG.format(own, cluster, "k" * 32))
+    os.chown(settings, *chart_user)
+    container = Container(image, tmp_path, [f"{settings}:/etc/kindred/{settings.name}:ro"])
+    output([*container.buildah, "config", f"--env=KINDRED_OIDC_LISTEN={own}", container.name])
+    with running_node(container, own):
+        direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        assert json.load(direct.open(f"http://{own}/jwks", timeout=30))["keys"]
 
 
 def test_tools_start(tools: Image, tmp_path: Path) -> None:

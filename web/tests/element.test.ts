@@ -1,18 +1,23 @@
 // <kindred-link> on pages of its own, with the SDK in Node as the phone. The other files test it within the demo.
 
 import { Kindred, memoryStorage } from '@kindred/sdk';
+import { spawnSync } from 'node:child_process';
 import { randomUUID } from 'node:crypto';
 import { once } from 'node:events';
+import { chmod, cp, mkdtemp, rm } from 'node:fs/promises';
 import { createServer, type Server } from 'node:http';
 import type { AddressInfo } from 'node:net';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import type { Page } from 'playwright-core';
-import { build, type Rolldown } from 'vite';
+import { build, type InlineConfig, type Rolldown } from 'vite';
 import { beforeAll, expect, onTestFinished } from 'vitest';
 import { capture, changeWindows, IS_FIREFOX, MOBILE, type NewProfile, review, test } from './support/browser';
-import { cluster, startGateway } from './support/cluster';
+import { backend, cluster, startGateway } from './support/cluster';
 import { eventually, WAIT_MS } from './support/eventually';
 import * as ui from './support/pages';
+import { startCluster } from './support/setup';
 import { database } from './support/storage';
 
 const POLICY = "default-src 'self'; img-src data:; require-trusted-types-for 'script'";
@@ -23,15 +28,19 @@ const ENTRIES = { element: '../../sdk/src/element/index.ts', react: 'support/rea
 
 const scripts = new Map<string, string>();
 
+const path = (relative: string) => fileURLToPath(new URL(relative, import.meta.url));
+
+async function bundle(entry: string, config: InlineConfig = {}): Promise<string> {
+  const { output } = (await build({
+    ...config,
+    logLevel: 'error',
+    build: { write: false, minify: false, ssr: !!config.ssr, rolldownOptions: { input: path(entry) } },
+  })) as Rolldown.RolldownOutput;
+  return output[0].code;
+}
+
 beforeAll(async () => {
-  for (const [name, entry] of Object.entries(ENTRIES)) {
-    const input = fileURLToPath(new URL(entry, import.meta.url));
-    const { output } = (await build({
-      logLevel: 'error',
-      build: { write: false, minify: false, rolldownOptions: { input } },
-    })) as Rolldown.RolldownOutput;
-    scripts.set(`/${name}.js`, output[0].code);
-  }
+  for (const [name, entry] of Object.entries(ENTRIES)) scripts.set(`/${name}.js`, await bundle(entry));
 });
 
 /** Opens a page that has `body`, and records its events and the tickets that it opens. */
@@ -61,8 +70,8 @@ async function openPage(newProfile: NewProfile, body: string, { origin = cluster
   return { page, seen };
 }
 
-async function newPhone(account = `ann-${randomUUID().slice(0, 8)}`) {
-  const phone = await Kindred.open({ url: cluster.url, storage: memoryStorage() });
+async function newPhone(account = `ann-${randomUUID().slice(0, 8)}`, url = cluster.url) {
+  const phone = await Kindred.open({ url, storage: memoryStorage() });
   onTestFinished(() => phone.close());
   await phone.register({ account });
   return { phone, account };
@@ -152,21 +161,13 @@ test('a stored session counts as linked until the cluster says that it has ended
 });
 
 test('a typed code works by keyboard, and a failure waits for the user', async ({ newProfile }) => {
-  const { phone, account } = await newPhone(`<img src=x> ${randomUUID().slice(0, 8)}`);
+  const { phone } = await newPhone();
   const { page, seen } = await openPage(newProfile, '<kindred-link url="/"></kindred-link>');
   await page.getByRole('timer').waitFor();
   expect(await focused(page)).toBeUndefined();
   await ui.button(page, 'Type a code instead').press('Enter');
-  await page.keyboard.insertText('é'.repeat(33));
-  await page.keyboard.press('Enter');
-  const input = page.getByLabel('Account name');
-  expect(await input.evaluate((input: HTMLInputElement) => input.validationMessage)).toContain('1 to 64 bytes');
-  await input.fill(` ${account} `);
-  await review(page, 'element-account');
-  await page.keyboard.press('Enter');
   const code = await page.getByLabel('Code to type').innerText();
   expect(await focused(page)).toBe('title');
-  await ui.shows(page, `It works only for the account ${account}.`);
   await review(page, 'element-code');
 
   // The ticks of the countdown keep the focus, and are in no live region.
@@ -192,8 +193,102 @@ test('a typed code works by keyboard, and a failure waits for the user', async (
   const element = page.locator('kindred-link');
   await element.evaluate((element) => element.setAttribute('device-name', 'Kiosk'));
   expect((await phone.scan(await page.getByLabel('Code to type').innerText())).device.name).toBe('Kiosk');
-  await element.evaluate((element) => element.setAttribute('account', 'bob'));
-  await ui.shows(page, 'It works only for the account bob.');
+  const bob = await newPhone();
+  await element.evaluate((element, account) => element.setAttribute('account', account), bob.account);
+  await eventually(async () => expect(bob.phone.state.linkRequest?.device.name).toBe('Kiosk'));
+  await page.getByLabel('Code to type').waitFor();
+  expect(await page.getByText(bob.account).count()).toBe(0);
+});
+
+test('before cluster version 4, a typed code asks for the account', async ({ newProfile }) => {
+  const data = await mkdtemp(join(tmpdir(), 'kindred-released-'));
+  onTestFinished(() => rm(data, { recursive: true }));
+  await cp(path('../../tests/fixtures/0.3.0/cluster'), data, { recursive: true });
+  await chmod(join(data, 'key-encryption-key'), 0o600);
+  const released = await startCluster('--data', data);
+  onTestFinished(released.stop);
+  const origin = released.cluster.url;
+  const { phone, account } = await newPhone('<img src=x>', origin);
+  const { page, seen } = await openPage(newProfile, '<kindred-link url="/" method="code"></kindred-link>', { origin });
+  const input = page.getByLabel('Account name');
+  await input.fill('é'.repeat(33));
+  expect(await input.evaluate((input: HTMLInputElement) => input.validationMessage)).toContain('1 to 64 bytes');
+  await input.fill(` ${account} `);
+  await review(page, 'element-account');
+  await input.press('Enter');
+  await ui.shows(page, `It works only for the account ${account}.`);
+  await eventually(async () => expect(phone.state.linkRequest).toBeDefined());
+  await (await phone.scan(await page.getByLabel('Code to type').innerText())).approve();
+  await eventually(async () => expect(seen.events).toEqual([`kindred-linked ${account}`]));
+});
+
+test("it shows the owner's name and the app's reason, and never the account's id", async ({ newProfile }) => {
+  const { phone, account } = await newPhone(`auth0|${randomUUID().slice(0, 8)}`);
+  const { page } = await openPage(newProfile, '<kindred-link url="/" method="code"></kindred-link>');
+  await (await phone.scan(await page.getByLabel('Code to type').innerText())).approve();
+  await ui.heading(page, 'This browser is linked');
+  expect(await page.getByText('auth0').count()).toBe(0);
+  await backend('set-name', { account, name: 'Ann <img src=x>' });
+  await ui.shows(page, 'It belongs to the account Ann <img src=x>.');
+  await capture(page, 'element-name');
+
+  // A listener that comes late gets the event, and its replacement does not get it again.
+  const element = page.locator('kindred-link');
+  const listen = () =>
+    element.evaluate(async (element) => {
+      let calls = 0;
+      element.addEventListener('kindred-linked', () => calls++);
+      await new Promise((resolve) => setTimeout(resolve));
+      return calls;
+    });
+  expect([await listen(), await listen()]).toEqual([1, 0]);
+
+  await backend('revoke-access', { account, reason: 'password_changed', show_reason: true });
+  await ui.shows(page, 'password_changed');
+  await capture(page, 'element-app-reason');
+  const texts = { 'appReason.password_changed': 'Your password has changed.' };
+  await element.evaluate((element, texts) => void Object.assign(element, { texts }), texts);
+  await ui.shows(page, 'Your password has changed.');
+});
+
+test('on a shared computer, the session survives a reload, but neither its tab nor its lifetime', async ({
+  newProfile,
+}) => {
+  const { phone } = await newPhone();
+  const { page } = await openPage(newProfile, '<kindred-link url="/" shared></kindred-link>');
+  const request = await phone.scan(await readQr(page));
+  expect(request.lifetimeMs).toBe(3_600_000);
+  await request.approve();
+  await ui.shows(page, 'The session ends on');
+  await review(page, 'element-shared');
+  await page.reload();
+  await ui.heading(page, 'This browser is linked');
+  expect(await page.evaluate(async () => [await indexedDB.databases(), localStorage.length])).toEqual([[], 0]);
+
+  const next = await changeWindows(() => page.context().newPage());
+  await next.goto('/login');
+  await (await phone.scan(await readQr(next))).approve({ lifetimeMs: 1_000 });
+  await ui.shows(next, 'The session has expired.');
+  await capture(next, 'element-expired');
+  await changeWindows(() => next.close());
+
+  // A tab that is reopened later gets its sessionStorage back.
+  await page.addInitScript('{ const { now } = Date; Date.now = () => now() + 600_000 }');
+  await page.reload();
+  await ui.heading(page, 'Scan with your phone');
+});
+
+test('turning `shared` on cancels the pairing that would have lasted', async ({ newProfile }) => {
+  const { phone } = await newPhone();
+  const { page } = await openPage(newProfile, '<kindred-link url="/"></kindred-link>');
+  const lasting = await phone.scan(await readQr(page));
+  await page.locator('kindred-link').evaluate((element) => element.toggleAttribute('shared'));
+  const db = await database(page, 'kindred');
+  await eventually(async () =>
+    expect(await db.evaluate(async (db) => (await db.get('device')).phase.kind)).toBe('unlinked'),
+  );
+  await expect(lasting.approve()).rejects.toMatchObject({ reason: 'TICKET_CANCELLED' });
+  expect((await phone.scan(await readQr(page))).lifetimeMs).toBe(3_600_000);
 });
 
 test('a move keeps its ticket, and a removal releases its client', async ({ newProfile }) => {
@@ -345,9 +440,37 @@ test("it works in React, with the app's client", async ({ newProfile }) => {
   const { phone, account } = await newPhone();
   const { page, seen } = await openPage(newProfile, '<div id="app"></div>', { script: 'react' });
   const request = await phone.scan(await readQr(page));
-  expect(request.device.name).toBe('React');
+  expect(request.device.name).toMatch(/^(Chrome|Firefox) on /);
   await request.approve();
   await ui.shows(page, `Welcome, ${account}`);
   await eventually(async () => expect(seen.events).toEqual([`kindred-linked ${account}`]));
   expect(seen.tickets).toBe(1);
+});
+
+// The SDK's package installs React 18, and this one React 19.
+test.for([
+  { major: 18, modules: '../../sdk/node_modules' },
+  { major: 19, modules: '../node_modules' },
+])('React $major reports each link once, before or after hydration', async ({ major, modules }, { newProfile }) => {
+  const resolve = { alias: { react: path(`${modules}/react`), 'react-dom': path(`${modules}/react-dom`) } };
+  const input = await bundle('support/hydrated-page.ts', { resolve, ssr: { noExternal: true } });
+  const server = spawnSync(process.execPath, ['--input-type=module'], { input, encoding: 'utf8', timeout: WAIT_MS });
+  expect(server.stderr).toBe('');
+  expect(server.stdout).toContain('<kindred-link class="login" url="/">');
+  scripts.set('/hydrated.js', await bundle('support/hydrated-page.ts', { resolve }));
+
+  const { phone, account } = await newPhone();
+  const { page } = await openPage(newProfile, `<div id="app">${server.stdout}</div>`, { script: 'hydrated' });
+  const { id } = await (await phone.scan(await readQr(page))).approve();
+  await ui.heading(page, 'This browser is linked');
+  await page.evaluate('hydrate()');
+  await ui.heading(page, 'Welcome');
+  await ui.shows(page, `React ${major} is linked: [${account}]`);
+  await phone.unlink(id);
+  await ui.shows(page, `is signed-out: [${account}]`);
+  await ui.button(page, 'Show a new code').click();
+  await (await phone.scan(await readQr(page))).approve();
+  await ui.shows(page, `is linked: [${account},${account}]`);
+  const logged = (await page.consoleMessages()).map((message) => message.text());
+  expect(logged.filter((text) => /^Warning|hydrat(ion|ed but)/i.test(text))).toEqual([]);
 });

@@ -128,13 +128,11 @@ test('an outdated app is told to update', async ({ newProfile }) => {
 
 test('when QR codes are not allowed, the page offers a typed code', async ({ newProfile }) => {
   await withPolicy('methods = ["code"]');
-  const { phone, account } = await ui.register(await newProfile());
+  const { phone } = await ui.register(await newProfile());
   const companion = await ui.openTab(await newProfile(), '/');
   await ui.heading(companion, 'QR codes are turned off');
   await capture(companion, 'method-not-allowed');
   await ui.button(companion, 'Type a code instead').click();
-  await companion.getByLabel('Account name').fill(account);
-  await ui.button(companion, 'Get a code').click();
   await ui.enter(phone, await companion.getByLabel('Code to type').innerText());
   await ui.approve(phone, companion);
 });

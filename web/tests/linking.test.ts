@@ -82,19 +82,15 @@ describe.concurrent('linking', () => {
   });
 
   test('links by a typed code and a match number', async ({ newProfile }) => {
-    const { phone, account } = await ui.register(await newProfile(), { sendsHistory: true });
+    const { phone } = await ui.register(await newProfile(), { sendsHistory: true });
     const companion = await ui.openCompanion(await newProfile());
     await ui.button(companion, 'Type a code instead').click();
-    await companion.getByLabel('Account name').fill(account);
-    await capture(companion, 'code-account');
-    await ui.button(companion, 'Get a code').click();
     const code = await companion.getByLabel('Code to type').innerText();
-    await ui.shows(phone, /is showing a code/);
     await capture(companion, 'code');
     await capture(phone, 'phone-code');
 
     await ui.enter(phone, (code.startsWith('B') ? 'C' : 'B') + code.slice(1));
-    await ui.shows(phone, 'CODE_MISMATCH');
+    await ui.shows(phone, 'TICKET_NOT_FOUND');
     await ui.enter(phone, ` ${code.toLowerCase().replace('-', ' ')} `);
     const number = await companion.getByLabel('Number to match').innerText();
     expect(number).toMatch(/^\d{4}$/);

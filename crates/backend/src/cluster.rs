@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kindred_core::env::Env;
 use kindred_frontend::middleware::router::{Router, Services};
-use kindred_wire::caller::{Caller, Role};
+use kindred_wire::caller::{Caller, Role, SHOWN_SUFFIX};
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::Shards;
 use kindred_wire::status::{self, Failure, INCIDENT, INCIDENT_MESSAGE, WHY};
@@ -31,6 +31,11 @@ impl Actor {
 
     pub(crate) fn changing(backend: &str, reason: &str) -> Self {
         Self(format!("{ACTOR_PREFIX}{backend}:{reason}").into())
+    }
+
+    /// Lets devices read the reason in the tombstones that this actor leaves.
+    pub(crate) fn showing_reason(&self) -> Self {
+        Self(format!("{}{SHOWN_SUFFIX}", self.0).into())
     }
 
     pub(crate) fn request<T>(&self, message: T) -> Request<T> {

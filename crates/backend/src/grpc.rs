@@ -102,6 +102,10 @@ impl Accounts for Service {
         self.reply("DeleteAccount", self.api.accounts.delete_account(&self.backend, request.into_inner()).await)
     }
 
+    async fn set_name(&self, request: Request<pb::SetNameRequest>) -> Result<Response<pb::SetNameReply>, Status> {
+        self.reply("SetName", self.api.accounts.set_name(&self.backend, request.into_inner()).await)
+    }
+
     async fn watch_events(
         &self,
         request: Request<pb::WatchEventsRequest>,

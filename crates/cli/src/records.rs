@@ -1,7 +1,11 @@
 //! Text and JSON rendering of sessions, tombstones, suspensions and account recoveries.
 
+use std::time::Duration;
+
 use kindred_client::recovery_check_code;
 use kindred_core::id::{AccountRecoveryId, PublicKey, hex};
+use kindred_wire::caller::SHOWN_SUFFIX;
+use kindred_wire::convert::tombstone_reason_name;
 use kindred_wire::pb::account::v1::GetAccountReply;
 use kindred_wire::pb::session::v1 as pb;
 use serde_json::{Value, json};
@@ -10,16 +14,19 @@ use crate::output::{duration, fields, timestamp};
 
 /// The actor that the cluster records for the start of a recovery.
 pub const RECOVERY_ACTOR: &str = "account recovery";
+/// Shown as the actor of an expiry. The tombstone names the session itself, although the device did nothing.
+pub const EXPIRY_ACTOR: &str = "its time limit";
 
 pub fn describe_tombstone(tombstone: &pb::Tombstone) -> String {
     if tombstone.stub {
-        return format!("{} (details are no longer retained)", tombstone.reason().as_str_name());
+        return format!("{} (details are no longer retained)", tombstone_reason_name(tombstone));
     }
-    format!("{} by {} at {}", tombstone.reason().as_str_name(), actor(tombstone), timestamp(tombstone.wall_ms))
+    format!("{} by {} at {}", tombstone_reason_name(tombstone), actor(tombstone), timestamp(tombstone.wall_ms))
 }
 
 pub fn actor(tombstone: &pb::Tombstone) -> String {
     match &tombstone.actor {
+        _ if tombstone.expired => EXPIRY_ACTOR.to_owned(),
         Some(pb::tombstone::Actor::ActorSession(id)) => format!("session {}", hex(id)),
         Some(pb::tombstone::Actor::ActorOperator(name)) => describe_operator(name),
         None => "an unknown actor".to_owned(),
@@ -37,7 +44,8 @@ pub fn describe_operator(name: &str) -> String {
 
 /// The name and the reason in the actor `backend:NAME:REASON`.
 pub fn backend_actor(name: &str) -> Option<(&str, &str)> {
-    name.strip_prefix("backend:")?.split_once(':')
+    let (backend, reason) = name.strip_prefix("backend:")?.split_once(':')?;
+    Some((backend, reason.trim_end_matches(SHOWN_SUFFIX)))
 }
 
 pub fn print_tombstone(tombstone: &pb::Tombstone) {
@@ -47,11 +55,34 @@ pub fn print_tombstone(tombstone: &pb::Tombstone) {
         rows.push(("device", session_device(&session)));
     }
     rows.push(("signed out", describe_tombstone(tombstone)));
+    rows.extend(lifetime(session.lifetime_ms).map(|text| ("lifetime", text)));
+    if !tombstone.app_reason.is_empty() {
+        rows.push(("shown reason", printable(&tombstone.app_reason)));
+    }
     if !tombstone.stub {
         rows.extend([("command", hex(&tombstone.command)), ("set version", tombstone.set_version.to_string())]);
     }
     rows.push(("log index", tombstone.log_index.to_string()));
     print!("{}", fields(&rows));
+}
+
+/// Formats a session's lifetime to the second, such as `1h 30m`. `None` if it has no limit.
+pub fn lifetime(ms: u64) -> Option<String> {
+    const DAY_S: u64 = 86_400;
+    let seconds = ms.div_ceil(1_000);
+    // humantime would count in months of 30.44 days.
+    let rest = humantime::format_duration(Duration::from_secs(seconds % DAY_S));
+    match (seconds / DAY_S, seconds % DAY_S) {
+        (0, 0) => None,
+        (0, _) => Some(rest.to_string()),
+        (days, 0) => Some(format!("{days}d")),
+        (days, _) => Some(format!("{days}d {rest}")),
+    }
+}
+
+/// When the session expires, unless an outage of its shard delays that. `None` if it has no limit.
+pub fn expiry(session: &pb::SessionRecord) -> Option<String> {
+    (session.lifetime_ms > 0).then(|| timestamp(session.linked_wall_ms.saturating_add(session.lifetime_ms)))
 }
 
 pub fn role(session: &pb::SessionRecord) -> &'static str {
@@ -111,6 +142,8 @@ pub fn session_json(session: &pb::SessionRecord) -> Value {
         "pinned": session.pinned,
         "seen_wall_ms": session.seen_wall_ms,
         "idle_warnings": session.idle_warnings,
+        "joined": session.joined,
+        "lifetime_ms": session.lifetime_ms,
     })
 }
 
@@ -187,7 +220,8 @@ pub fn tombstone_json(tombstone: &pb::Tombstone) -> Value {
     };
     json!({
         "session": session_json(&tombstone.session.clone().unwrap_or_default()),
-        "reason": tombstone.reason().as_str_name(),
+        "reason": tombstone_reason_name(tombstone),
+        "app_reason": tombstone.app_reason,
         "actor": actor,
         "command": hex(&tombstone.command),
         "log_index": tombstone.log_index,
@@ -203,8 +237,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn lifetime_has_no_zero_parts() {
+        let texts = [0, 1, 5_400_000, 90_000_000, 365 * 86_400_000].map(|ms| lifetime(ms).unwrap_or_default());
+        assert_eq!(texts, ["", "1s", "1h 30m", "1d 1h", "365d"]);
+    }
+
+    #[test]
     fn backend_is_not_described_as_an_operator() {
         assert_eq!(describe_operator("backend:shop:password_changed"), "backend shop (password_changed)");
+        assert_eq!(describe_operator("backend:shop:left:shown"), "backend shop (left)");
         assert_eq!(describe_operator("backend:shop"), "operator backend:shop");
         assert_eq!(describe_operator("ann\n"), "operator ann");
     }

@@ -10,14 +10,14 @@ use kindred_core::limits::LABEL_BYTES_MAX;
 
 use crate::{AllowedOrigin, IdentityProvider, LinkUrl, MethodPattern, PublicUrl};
 
-/// How the gateway decides who may register or recover an account.
+/// How the gateway decides who may register, join or recover an account.
 #[derive(Clone, Debug)]
 pub enum Ownership {
-    /// Register and StartRecovery need a JWT from this provider.
+    /// Register, Join and StartRecovery need a JWT from this provider.
     Verified(IdentityProvider),
-    /// Anyone may register any unused account id. Nobody may start a recovery.
+    /// Anyone may register any unused account id. Nobody may join an account or start a recovery.
     OpenRegistration,
-    /// Anyone may also start the recovery of any account, and so take it over. Only for `kindred dev`.
+    /// Anyone may also join or recover any account, and so take it over. Only for `kindred dev`.
     Development,
 }
 
@@ -151,7 +151,7 @@ pub struct Limits {
     /// Requests that one address may start per minute, and as many unlinks and renewals. It may use a minute's
     /// allowance at once.
     pub requests_per_minute: u32,
-    /// The same for the calls that write to the log without a session: OpenTicket, Register and StartRecovery.
+    /// The same for the calls that write to the log without a session: OpenTicket, Register, Join and StartRecovery.
     pub anonymous_writes_per_minute: u32,
     /// Time for each of the TLS handshake, a request's headers and its body.
     pub read_timeout: Duration,

@@ -195,6 +195,8 @@ gateway:
     audience: ""
     # -- The https URL of your identity provider's public keys.
     jwks: ""
+    # -- The claim, such as `email`, that becomes the account's display name. Empty means none.
+    nameClaim: ""
   # -- Runs without an identity provider, for a trial. Anyone can then register any unused account id, and account
   # recovery is refused.
   openRegistration: false
@@ -330,6 +332,47 @@ probe:
   # -- Labels that a machine must have to run the probe.
   nodeSelector: {}
   # -- Taints that the probe tolerates.
+  tolerations: []
+
+oidc:
+  # -- Runs the OpenID Connect provider as the Deployment and Service `NAME-oidc`, on port 7500. It needs
+  # `backend.enabled` and `gateway.publicUrl`. See docs/how-to/kubernetes.md#run-the-openid-connect-provider.
+  enabled: false
+  # -- The provider's image, without its tag. The tag and the pull settings are those of `image`.
+  repository: kindred-oidc
+  # -- The provider's public URL, such as `https://login.example.com`. The chart's gateway allows its origin.
+  issuer: ""
+  # -- The provider's other settings, such as `clients` and `trusted_proxies`. They are stored in a ConfigMap, so write
+  # each secret as `{env: NAME}`. See docs/how-to/log-in-with-oidc.md.
+  config: {}
+  # -- A Secret whose entries become the provider's environment. It has `KINDRED_BACKEND_KEY` and the clients' secrets.
+  # With PostgreSQL, it also has `KINDRED_OIDC_DATABASE_URL`. Restart the provider after you change it.
+  existingSecret: kindred-oidc
+  # -- Where logins are stored: `sqlite`, on a volume that outlives the release, or `postgres`.
+  database: sqlite
+  # -- The number of pods. More than one needs PostgreSQL.
+  replicas: 1
+  storage:
+    # -- The size of the volume for SQLite.
+    size: 1Gi
+    # -- Its storage class. Empty means the default class.
+    className: ""
+  ingress:
+    # -- Publishes the issuer's host and path with an Ingress. Also set `trusted_proxies` in `oidc.config`.
+    enabled: false
+    # -- The Ingress's `ingressClassName`. Empty means the default class.
+    className: ""
+    # -- The Ingress's `tls` list, whose entries have `hosts` and `secretName`.
+    tls: []
+    # -- Annotations for the Ingress.
+    annotations: {}
+  # -- CPU and memory of each pod.
+  resources:
+    requests: {cpu: 50m, memory: 128Mi}
+    limits: {memory: 512Mi}
+  # -- Labels that a machine must have to run the provider.
+  nodeSelector: {}
+  # -- Taints that the provider tolerates.
   tolerations: []
 
 backend:

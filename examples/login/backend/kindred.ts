@@ -8,7 +8,6 @@ import type { Inbox } from './inbox.js';
 export function addKindred(app: Express, server: Server, inbox: Inbox) {
   // Reads KINDRED_BACKEND_URL, KINDRED_BACKEND_KEY and KINDRED_WEBHOOK_SECRET.
   const kindred = createKindredServer();
-
   app.use('/api', kindred.express()); // Sets `request.kindred`, or refuses the request.
 
   new WebSocketServer({ server, path: '/notices', maxPayload: 16 * 1024 }).on('connection', (socket, request) => {
@@ -25,6 +24,7 @@ export function addKindred(app: Express, server: Server, inbox: Inbox) {
   });
   app.post('/webhooks/kindred', onEvent);
 
-  const onPasswordChange = (account: string) => kindred.revokeAccess({ account, reason: 'password_changed' });
+  const onPasswordChange = (account: string) =>
+    kindred.revokeAccess({ account, reason: 'password_changed', showReason: true });
   return { onPasswordChange, ready: () => kindred.ready(), close: () => kindred.close() };
 }

@@ -18,6 +18,11 @@ export function Home({
       {first}
       <Notices kindred={props.kindred} />
       <Card title="Devices">
+        {props.kindred.state.accountName && (
+          <p>
+            Signed in as <bdi>{props.kindred.state.accountName}</bdi>
+          </p>
+        )}
         <ul>
           {props.kindred.state.devices.map(({ id, name, role, current }) => (
             <li key={id}>

@@ -40,6 +40,10 @@ function act(action: () => Promise<unknown>): void {
 function show(message = problem): void {
   problem = message;
   const { signedOut, connection, pairing } = kindred.state;
+  const farewell =
+    signedOut?.appReason === 'password_changed'
+      ? 'You were signed out because the password changed.'
+      : signedOut?.message;
   render(
     <main>
       <header>
@@ -49,7 +53,7 @@ function show(message = problem): void {
         </a>
       </header>
       <p role="alert">{problem || outcome(kindred.state)}</p>
-      <p role="status">{connection === 'reconnecting' && !pairing ? 'Reconnecting…' : signedOut?.message}</p>
+      <p role="status">{connection === 'reconnecting' && !pairing ? 'Reconnecting…' : farewell}</p>
       {isPhone ? (
         <Phone kindred={kindred} act={act} config={config} isLoggingIn={isLoggingIn} />
       ) : (

@@ -66,6 +66,7 @@ async function startGateway({ nodes, tls }: DevCluster): Promise<string> {
     ['gateway', '--address', nodes.map((node) => node.gateway).join(','), '--tls', tls],
     ['--listen', '127.0.0.1:0', '--allow-origin', app.url, '--require-dpop', '--log', 'info'],
     ['--jwt-issuer', provider.url, '--jwks', `${provider.url}/jwks`, '--jwt-audience', CLIENT_ID],
+    ['--jwt-name-claim', 'name'],
   ];
   return `http://${await startKindred(args.flat(), /(?<=serving devices listen=)\S+/, stop)}`;
 }

@@ -24,7 +24,11 @@ export function createProvider(issuer: string, appUrl: string): Express {
     cookies: { keys: [randomBytes(32).toString('hex')] },
     features: { devInteractions: { enabled: false }, rpInitiatedLogout: { enabled: false } },
     ttl: { AccessToken: 300, Grant: 3600, IdToken: 300, Interaction: 3600, Session: 3600 },
-    findAccount: (_context, sub) => ({ accountId: sub, claims: () => ({ sub }) }),
+    claims: { openid: ['sub', 'name'] },
+    findAccount: (_context, sub) => ({
+      accountId: sub,
+      claims: () => ({ sub, name: users.find((user) => user.sub === sub)?.name }),
+    }),
     renderError: (context, { error, error_description }) => {
       context.type = 'text';
       context.body = `The login failed: ${error_description ?? error}. Start again at ${appUrl}/phone`;

@@ -32,6 +32,7 @@ test('an account lives through a logout, a new phone, a password change and its 
   await logIn(oldPhone);
   expect(await whoAmI(oldPhone)).toMatchObject({ account: ANN, role: 'primary' });
   await link(laptop, oldPhone);
+  await laptop.getByText('Signed in as ann').waitFor();
   const companion = await whoAmI(laptop);
   expect(companion).toMatchObject({ account: ANN, role: 'companion' });
   await expect.poll(() => notices(oldPhone)).toEqual([`New device: ${LAPTOP}`]);
@@ -81,6 +82,7 @@ test('an account lives through a logout, a new phone, a password change and its 
   const refusal = await fetch(after);
   expect([refusal.status, refusal.headers.get('X-Kindred-Verdict')]).toEqual([401, 'SIGNED_OUT']);
   await button(laptop, 'Show the QR code').waitFor();
+  await laptop.getByText('You were signed out because the password changed.').waitFor();
   await capture(laptop, 'signed-out');
   expect(await whoAmI(phone)).toMatchObject({ role: 'primary' });
   await press(phone, 'Log out');

@@ -14,6 +14,7 @@ def notice_for(event: Event) -> str | None:
 ```
 """
 
+import dataclasses
 from dataclasses import dataclass
 from datetime import datetime
 
@@ -40,6 +41,10 @@ class EventSession(Device):
     """32 hexadecimal digits, as `kindred_server.Backend.sign_out` takes them."""
     role: str
     """Either "primary" or "companion"."""
+    joined: bool = dataclasses.field(default=False, compare=False, kw_only=True)
+    """Whether the device joined by a login, without an approval."""
+    lifetime_ms: int | None = dataclasses.field(default=None, compare=False, kw_only=True)
+    """The time from the link until the session expires. It is None if the session has no limit."""
 
 
 @dataclass(frozen=True)
@@ -148,7 +153,7 @@ class SessionLinked(MembershipEvent):
     session: EventSession
     """The new companion."""
     approver: str | None
-    """The id of the session that approved the link. It is None for a readmission after a disaster recovery."""
+    """The id of the session that approved the link. It is None if the device joined by a login or was readmitted."""
 
 
 @dataclass(frozen=True)
@@ -158,7 +163,7 @@ class SessionEnded(MembershipEvent):
     session: EventSession
     """The session that has ended, which may be the primary."""
     reason: str
-    """The reason in the tombstone, such as "SELF_LOGOUT". A backend's own code is in `Actor.reason`."""
+    """Why it ended, such as "SELF_LOGOUT" or "SESSION_EXPIRED". `Actor.reason` has a backend's code."""
     actor: Actor
     """Who ended the session."""
 
@@ -325,7 +330,12 @@ def _device(data: Object) -> Device:
 
 
 def _session(data: Object) -> EventSession:
-    return EventSession(*_texts(field(data, "session", dict), "name", "platform", "app_version", "id", "role"))
+    session = field(data, "session", dict)
+    return EventSession(
+        *_texts(session, "name", "platform", "app_version", "id", "role"),
+        joined=optional(session, "joined", bool) or False,
+        lifetime_ms=optional(session, "lifetime_ms", int) or None,
+    )
 
 
 def _actor(data: Object) -> Actor:

@@ -1,6 +1,7 @@
 """Settings from arguments or the environment."""
 
 import os
+from collections.abc import Iterable
 
 from .errors import ConfigurationError
 
@@ -11,3 +12,7 @@ def read_setting(value: str | None, argument: str, variable: str) -> str:
     if not text:
         raise ConfigurationError(f"{argument} is missing; pass it or set {variable}, which `kindred dev` can print")
     return text
+
+
+def as_list(values: str | Iterable[str]) -> list[str]:
+    return [values] if isinstance(values, str) else list(values)

@@ -3,13 +3,13 @@
 import base64
 import re
 import time
-from collections.abc import Mapping
 
 from standardwebhooks import Webhook, WebhookVerificationError
 
 from .errors import ConfigurationError, WebhookError
 from .events import Event, parse_event
 from .fields import parse_object
+from .headers import Headers
 from .settings import read_setting
 
 SECRET_BYTES_MIN = 24
@@ -17,7 +17,7 @@ SECRET_BYTES_MIN = 24
 _TOLERANCE_S = 300
 
 
-def verify_webhook(body: bytes, headers: Mapping[str, str], secret: str | None = None) -> Event:
+def verify_webhook(body: bytes, headers: Headers, secret: str | None = None) -> Event:
     """Verifies a delivery's signature and time, and returns its event. With ASGI, use `WebhookApp`.
 
     It does not recognize a repeated delivery. Compare `Event.id` for that.
@@ -36,7 +36,7 @@ def verify_webhook(body: bytes, headers: Mapping[str, str], secret: str | None =
 
     Args:
         body: The request's raw bytes. JSON that was parsed and written again no longer matches the signature.
-        headers: The request's headers, with names in any case.
+        headers: A dictionary with names in any case, or `request.headers` of Flask or Django.
         secret: The endpoint's secret, or the text of its secret file, which has several secrets during a rotation. It
             defaults to `KINDRED_WEBHOOK_SECRET`.
 
@@ -54,7 +54,7 @@ class WebhookVerifier:
         text = read_setting(secret, "the webhook secret", "KINDRED_WEBHOOK_SECRET")
         self._webhooks = [Webhook(_decode_secret(word)) for word in re.sub(r"(?<!\S)#.*", "", text).split() or [""]]
 
-    def verify(self, body: bytes, headers: Mapping[str, str]) -> Event:
+    def verify(self, body: bytes, headers: Headers) -> Event:
         for webhook in self._webhooks:
             try:
                 webhook.verify(body, dict(headers.items()), json_parse=False)
@@ -68,7 +68,7 @@ class WebhookVerifier:
             raise WebhookError(f"the webhook is signed, but is not an event of Kindred: {error}") from error
 
 
-def _advice(headers: Mapping[str, str]) -> str:
+def _advice(headers: Headers) -> str:
     sent = next((value for name, value in headers.items() if name.lower() == "webhook-timestamp"), "")
     ahead_s = round(int(sent) - time.time()) if re.fullmatch("[0-9]{1,15}", sent) else 0
     if abs(ahead_s) < _TOLERANCE_S:

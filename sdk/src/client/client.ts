@@ -80,9 +80,9 @@ export class Client {
   }
 
   /**
-   * Links this device as a companion, or joins the pairing in progress. A pairing with another method or account is
-   * cancelled first. The default deadline applies only until there is a code to show. Neither a deadline nor `signal`
-   * cancels the pairing; {@link cancelLink} does.
+   * Links this device as a companion, or joins the pairing in progress. A pairing with another method, account or
+   * lifetime is cancelled first. The default deadline applies only until there is a code to show. Neither a deadline
+   * nor `signal` cancels the pairing; {@link cancelLink} does.
    *
    * A stored session is returned at once, without a check that it is still live. Any account can scan a QR code, so
    * show the user which one the device has joined.
@@ -92,8 +92,9 @@ export class Client {
    * @example
    * {@includeCode ../../examples/device.ts#link}
    */
-  link(options: LinkOptions = {}): Promise<Session> {
-    return this.#ctx.wait(options, (signal) => link(this.#ctx, options, signal)).then(toSession);
+  async link(options: LinkOptions = {}): Promise<Session> {
+    const phase = await this.#ctx.wait(options, (signal) => link(this.#ctx, options, signal));
+    return toSession(phase, this.state.clockAheadMs);
   }
 
   /** Cancels the pairing in all tabs. Returns the session if the approval came first. */

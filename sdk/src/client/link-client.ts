@@ -10,7 +10,8 @@ import { leadOrFollow, type PhaseWork } from './leader.js';
 /** How long the first ticket waits for the code that labels it. */
 const LABELS_WAIT_MS = 1_000;
 
-const deferred = () => import('./deferred.js');
+let loaded: typeof import('./deferred.js') | undefined;
+const deferred = async () => (loaded = await import('./deferred.js'));
 
 /**
  * Links a device and does nothing else. A `Kindred` with the same storage continues with the session.
@@ -27,6 +28,8 @@ export class LinkClient extends Client {
     const ctx = await Context.open(options, {
       diagnose: (...args) => deferred().then(({ diagnose }) => diagnose(...args), noDiagnosis),
       status: (...args) => deferred().then(({ status }) => status(...args)),
+      // A link never waits for this code, which has had the whole pairing to load.
+      keepLinkExtras: async (...args) => loaded?.keepLinkExtras(...args),
       wrapFetch: withDeferredLabels,
       signerKeys: options.signer ? new (await deferred()).SignerKeys(options.signer) : undefined,
     });
@@ -36,11 +39,11 @@ export class LinkClient extends Client {
 
 /** The code loads while the client opens its storage and gets a nonce. A link works without it. */
 function withDeferredLabels(gateway: URL, send: Fetch, options: KindredOptions): Fetch {
-  const loaded = new Scope([], LABELS_WAIT_MS)
+  const labelled = new Scope([], LABELS_WAIT_MS)
     .run((signal) => abortable(signal, async () => (send = (await deferred()).withLabels(gateway, send, options))))
     .catch(() => {});
   return async (input, init) => {
-    if (!(input as string).endsWith('GetNonce')) await loaded;
+    if (!(input as string).endsWith('GetNonce')) await labelled;
     return send(input, init);
   };
 }

@@ -7,11 +7,15 @@ import { toDevice, toRecovery } from '../session/convert.js';
 import { type DeviceRecord, type LinkedPhase, phaseId } from '../storage/record.js';
 import type { Busy, Session, State } from '../types.js';
 
-export function toSession({ account, id, role, ticket, policyVersion, envelope }: LinkedPhase): Session {
+export function toSession(phase: LinkedPhase, clockAheadMs: number): Session {
+  const { account, accountName, id, role, joined, expiresAt, ticket, policyVersion, envelope } = phase;
   return {
     account: fromUtf8(fromHex(account)),
+    accountName,
     id,
     role,
+    joined,
+    expiresAt: expiresAt && expiresAt + clockAheadMs,
     ticket,
     policyVersion,
     envelope: envelope ? fromBase64url(envelope) : undefined,
@@ -35,7 +39,8 @@ export function toState(record: DeviceRecord, latest: LiveState, busyCall?: Busy
     case 'linked':
       return {
         ...state,
-        session: toSession(phase),
+        session: toSession(phase, clockAheadMs),
+        accountName: phase.accountName,
         devices: phase.devices.map((device) => toDevice(device, phase.id, clockAheadMs)),
         locked: phase.locked === true || failure?.reason === 'ACCOUNT_LOCKED',
         linkRequest: live.linkRequest,

@@ -23,6 +23,9 @@ export interface Settings {
   account?: string;
   startsWithCode: boolean;
   showsStatus: boolean;
+  lifetimeMs?: number;
+  /** Whether the element's own client keeps the device only in this tab. */
+  isTabOnly: boolean;
   device: Partial<DeviceDescription>;
 }
 
@@ -37,10 +40,12 @@ export interface Host {
 
 /** Only the start and the user's actions open a ticket, so an unattended page stops at its first expired code. */
 export class Flow {
-  /** The account of the current or last ticket, if that is for a typed code. */
+  /** The account of the current or last ticket, if that is for a typed code. Empty if any account may type it. */
   account?: string;
-  /** Whether the user is being asked for the account. */
+  /** Whether the user is being asked for the account, which a cluster before version 4 needs for a typed code. */
   isAsking = false;
+  /** The user's answer. Any other account id would mean nothing to them. */
+  typedAccount?: string;
   session?: Session;
   failure?: Failure;
   diagnosis?: Diagnosis | 'pending';
@@ -70,6 +75,10 @@ export class Flow {
     return this.#client?.state;
   }
 
+  get isTabOnly(): boolean {
+    return this.#host.settings().isTabOnly;
+  }
+
   /** Whether it is still unknown if this browser is linked. */
   get isStarting(): boolean {
     return this.#stage === 'starting';
@@ -90,9 +99,8 @@ export class Flow {
       const { status, pairing } = client.state;
       if (status === 'linked') return checkSession(client, signal);
       if (status === 'recovering') return;
-      const { startsWithCode, account = pairing?.account } = this.#host.settings();
-      if (startsWithCode && account === undefined) this.isAsking = true;
-      else this.#link(startsWithCode || pairing?.account !== undefined ? account : undefined);
+      const { startsWithCode, account = pairing?.account ?? '' } = this.#host.settings();
+      this.#link(startsWithCode || pairing?.method === 'code' ? account : undefined);
     });
   }
 
@@ -100,29 +108,30 @@ export class Flow {
     for (const controller of [this.#lifetime, this.#action, this.#diagnosing, this.#polling]) controller?.abort();
   }
 
+  /** Like `stop`, but first cancels the pairing, so that a late approval cannot link the client's storage. */
+  async cancel(): Promise<void> {
+    this.#action?.abort();
+    await this.#client?.cancelLink().catch(() => {});
+    this.stop();
+  }
+
   /** Applies the settings that differ from `last`. The user's choice of method stays, unless the page's has changed. */
   reconfigure(last: Settings): void {
     if (!this.state || this.state.session) return;
     this.#pollWhileUnlinked();
-    const { startsWithCode, account, device } = this.#host.settings();
-    const usesCode = this.isAsking || this.account !== undefined;
+    const { startsWithCode, account, device, lifetimeMs } = this.#host.settings();
+    const usesCode = this.account !== undefined;
     if (startsWithCode !== last.startsWithCode) return startsWithCode ? this.useCode() : this.replace(undefined);
     if (usesCode && account !== last.account) this.useCode();
-    else if (this.pairing && !isSame(device, last.device)) this.retry();
+    else if (this.pairing && (!isSame(device, last.device) || !Object.is(lifetimeMs, last.lifetimeMs))) this.retry();
   }
 
   useCode(): void {
-    const { account } = this.#host.settings();
-    if (account !== undefined) return this.replace(account);
-    this.isAsking = true;
-    this.#update();
+    this.replace(this.#host.settings().account ?? '');
   }
 
   useQr(): void {
-    // The QR code stays valid while the user is asked for the account.
-    if (this.#error || this.pairing?.method !== 'qr') return this.replace(undefined);
-    this.isAsking = false;
-    this.#update();
+    this.replace(undefined);
   }
 
   retry(): void {
@@ -130,7 +139,7 @@ export class Flow {
     else this.start();
   }
 
-  /** Cancels the ticket, and opens one for a typed code if an account is given, or else for a QR code. */
+  /** Cancels the ticket, and opens one for a typed code or, if `account` is undefined, for a QR code. */
   replace(account: string | undefined): void {
     this.#link(account, (client, signal) => client.cancelLink({ signal }));
   }
@@ -153,16 +162,19 @@ export class Flow {
     const client = this.#client;
     if (!client) return;
     this.account = account;
-    this.isAsking = false;
     void this.#run(cancel ? 'cancelling' : 'linking', async (signal) => {
       await cancel?.(client, signal);
       signal.throwIfAborted();
       this.#stage = 'linking';
-      await client.link({ account, device: this.#host.settings().device, signal }).catch((error: KindredError) => {
-        // The state tells of a cancellation, and of a pairing that outlives the deadline of its call.
-        const isLate = client.state.pairing && (error.retryable || error.reason === 'TIMED_OUT');
-        if (!isLate && error.reason !== 'TICKET_CANCELLED') throw error;
-      });
+      const { device, lifetimeMs } = this.#host.settings();
+      const method = account === undefined ? 'qr' : 'code';
+      await client
+        .link({ method, account: account || undefined, device, lifetimeMs, signal })
+        .catch((error: KindredError) => {
+          // The state tells of a cancellation, and of a pairing that outlives the deadline of its call.
+          const isLate = client.state.pairing && (error.retryable || error.reason === 'TIMED_OUT');
+          if (!isLate && error.reason !== 'TICKET_CANCELLED') throw error;
+        });
     });
   }
 
@@ -188,6 +200,7 @@ export class Flow {
     // A session that is being checked or erased must not be announced.
     const isInDoubt = isMismatch || this.#stage === 'starting' || this.#stage === 'cancelling';
     const session = (this.session = isInDoubt ? undefined : state?.session);
+    this.isAsking = !session && this.account === '' && needsAccount(this.#error ?? stored);
     const failure = (this.failure = session || this.isAsking ? undefined : (this.#error ?? stored));
     this.#diagnose(failure, state?.status === 'pairing' && state.connection === 'reconnecting');
     this.#pollWhileUnlinked();
@@ -209,8 +222,9 @@ export class Flow {
     const progress = session?.id ?? (pairing && `${pairing.ticket} ${pairing.step}`);
     if (progress && progress !== this.#progress) {
       this.#error = undefined;
-      if (pairing && this.#stage !== 'cancelling') this.account = pairing.account;
-      if (session || pairing?.step === 'scanned') this.isAsking = false;
+      if (pairing && this.#stage !== 'cancelling') {
+        this.account = pairing.method === 'code' ? (pairing.account ?? '') : undefined;
+      }
     }
     this.#progress = progress;
   }
@@ -267,6 +281,11 @@ async function checkSession(client: Client, signal: AbortSignal): Promise<void> 
   await client.listDevices?.({ signal, timeoutMs: CHECK_MS }).catch((error: KindredError) => {
     if (error.reason === 'CLUSTER_MISMATCH') throw error;
   });
+}
+
+/** A node of an earlier release names the account, and an upgraded one the cluster version. */
+function needsAccount(failure: Failure | undefined): boolean {
+  return failure?.reason === 'INVALID_REQUEST' && ['account', 'cluster_version'].includes(failure.metadata.field ?? '');
 }
 
 /** The app's client may come from another copy of the SDK, whose errors are not instances of this one's class. */

@@ -9,7 +9,7 @@ import type { Failure, Session } from '../types.js';
 import { KindredDiagnosisElement } from './diagnosis.js';
 import { KindredLinkElement } from './link-element.js';
 
-export { browserName } from './browser-name.js';
+export { browserName } from '../labels/browser-name.js';
 export type { Client } from './flow.js';
 export { TEXTS, type Texts } from './texts.js';
 export { KindredDiagnosisElement, KindredLinkElement };

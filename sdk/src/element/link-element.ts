@@ -1,9 +1,9 @@
 import { abortable, Scope, sleep } from '../concurrency/abort.js';
 import { invalid } from '../errors.js';
 import { LinkClient } from '../link.js';
-import type { KindredOptions } from '../types.js';
+import { tabStorage } from '../storage/tab.js';
+import type { KindredOptions, Session } from '../types.js';
 import { KindredElement } from './base.js';
-import { browserName } from './browser-name.js';
 import type { Child } from './dom.js';
 import { type Client, Flow, type Settings } from './flow.js';
 import { linkView } from './screens.js';
@@ -13,21 +13,28 @@ import type { Translator } from './texts.js';
 const CLIENT_WAIT_MS = 5_000;
 /** How long a linked browser waits for the code of the full client. */
 const IMPORT_WAIT_MS = 5_000;
+const SHARED_LIFETIME_MS = 3_600_000;
 
 /**
  * `<kindred-link>` links this browser to an account.
  *
  * Attributes:
  * - `url`: the gateway. The element opens and closes its own client, unless the property `client` is set.
- * - `account`: the account for a typed code. Without it, the user is asked.
+ * - `account`: restricts a typed code to this account. Without it, a cluster before version 4 has the user enter one.
  * - `method`: `qr`, the default, or `code` to start with a typed code.
  * - `device-name`, `app-version`: shown to the owner. A change replaces the ticket.
+ * - `shared`: for a shared computer. The session has a lifetime, and the element's own client uses `tabStorage()`. If
+ *   you set `client`, open it with that storage yourself.
+ * - `lifetime-ms`: the longest lifetime of the session. With `shared`, it defaults to an hour.
  * - `hide-status`: neither asks for the service's status nor shows a known outage.
  *
  * Events, which bubble:
  * - `kindred-linked`: `detail` is the `Session`. It also fires for a stored session, unless the cluster says that it
  *   has ended. If `client` is a `LinkClient`, the cluster is not asked.
  * - `kindred-failed`: `detail` is the `Failure`.
+ *
+ * If the element gets its first listener after the event, as in a server-rendered page, it repeats the event without
+ * bubbling. In React, use `KindredLink` from `@kindred/sdk/react`.
  *
  * The element inherits the page's font and text color, and follows its `color-scheme`.
  * - CSS properties: `--kindred-accent`, `--kindred-on-accent`, `--kindred-muted`, `--kindred-warning`,
@@ -48,10 +55,34 @@ const IMPORT_WAIT_MS = 5_000;
  */
 export class KindredLinkElement extends KindredElement {
   /** The attributes that may change while the element is shown. */
-  static readonly observedAttributes = ['url', 'account', 'method', 'device-name', 'app-version', 'hide-status'];
+  static readonly observedAttributes = [
+    'url',
+    'account',
+    'method',
+    'device-name',
+    'app-version',
+    'hide-status',
+    'shared',
+    'lifetime-ms',
+  ];
 
   #client?: Client;
   #running?: { flow: Flow; source: Client | string | null; settings: Settings };
+  /** The types of event that have ever had a listener on this element. */
+  readonly #listened = new Set<string>();
+
+  /** The session that `kindred-linked` announced, while the browser is linked. */
+  get session(): Session | undefined {
+    return this.#running?.flow.session;
+  }
+
+  /** @hidden */
+  override addEventListener: HTMLElement['addEventListener'] = (
+    ...args: Parameters<HTMLElement['addEventListener']>
+  ) => {
+    super.addEventListener(...args);
+    this.#repeatMissed(args[0]);
+  };
 
   /** The app's own client, which the element never closes. */
   get client(): Client | undefined {
@@ -84,6 +115,16 @@ export class KindredLinkElement extends KindredElement {
     return this.#running ? linkView(this.#running.flow, t) : [];
   }
 
+  /** Only the first listener counts, because frameworks add a new one at each render, which the event may cause. */
+  #repeatMissed(type: string): void {
+    if (this.#listened.has(type)) return;
+    this.#listened.add(type);
+    const { session, failure } = this.#running?.flow ?? {};
+    const isFailed = type === 'kindred-failed' && failure?.reason !== 'TICKET_CANCELLED';
+    const detail = type === 'kindred-linked' ? session : isFailed && failure;
+    if (detail) queueMicrotask(() => this.dispatchEvent(new CustomEvent(type, { detail })));
+  }
+
   /** A move is a removal and an insertion, and frameworks set properties one by one. Only the result counts. */
   #schedule(): void {
     queueMicrotask(() => {
@@ -97,6 +138,9 @@ export class KindredLinkElement extends KindredElement {
     if (!this.isConnected || source !== this.#running?.source) {
       this.#running?.flow.stop();
       this.#running = undefined;
+    } else if (this.#running.settings.isTabOnly !== this.#settings().isTabOnly) {
+      void this.#running.flow.cancel();
+      this.#running = undefined;
     }
     if (!this.isConnected) return;
     const last = this.#running;
@@ -109,8 +153,9 @@ export class KindredLinkElement extends KindredElement {
   #createFlow(source: Client | string | null): Flow {
     const dispatch = (type: string, detail: unknown) =>
       this.dispatchEvent(new CustomEvent(type, { detail, bubbles: true, composed: true }));
+    const { isTabOnly } = this.#settings();
     return new Flow({
-      open: (signal) => open(source, signal),
+      open: (signal) => open(source, isTabOnly, signal),
       settings: () => this.#settings(),
       onChange: () => this.draw(),
       onLinked: (session) => dispatch('kindred-linked', session),
@@ -120,22 +165,25 @@ export class KindredLinkElement extends KindredElement {
 
   #settings(): Settings {
     const attribute = (name: string) => this.getAttribute(name) || undefined;
+    const isShared = this.hasAttribute('shared');
     return {
       account: attribute('account'),
       startsWithCode: attribute('method') === 'code',
       showsStatus: !this.hasAttribute('hide-status'),
+      lifetimeMs: Number(attribute('lifetime-ms') ?? (isShared ? SHARED_LIFETIME_MS : 0)),
+      isTabOnly: isShared && !this.#client,
       device: { name: attribute('device-name'), appVersion: attribute('app-version') },
     };
   }
 }
 
-async function open(source: Client | string | null, signal: AbortSignal): Promise<Client> {
+async function open(source: Client | string | null, isTabOnly: boolean, signal: AbortSignal): Promise<Client> {
   if (!source) {
     await sleep(CLIENT_WAIT_MS, signal);
     throw invalid('<kindred-link>', 'the attribute `url` or the property `client`');
   }
   if (typeof source !== 'string') return source;
-  const client = await openOwn({ url: source, device: { name: browserName() } }, signal);
+  const client = await openOwn({ url: source, storage: isTabOnly ? tabStorage() : undefined }, signal);
   const close = () => void client.close();
   if (signal.aborted) close();
   else signal.addEventListener('abort', close);

@@ -1,7 +1,7 @@
 // What <kindred-link> shows in each state.
 import { utf8 } from '../encoding/bytes.js';
 import { ACCOUNT_BYTES_MAX } from '../limits.js';
-import type { Failure, Pairing, State } from '../types.js';
+import type { Failure, Pairing, Session, State } from '../types.js';
 import { diagnosisView } from './diagnosis.js';
 import { type Child, h, untrusted } from './dom.js';
 import type { Flow } from './flow.js';
@@ -60,10 +60,7 @@ export function linkView(flow: Flow, t: Translator): Child[] {
 
 function screen(flow: Flow, t: Translator): Screen {
   const { session, failure, pairing } = flow;
-  if (session) {
-    const text = t.fill('linkedText', { account: accountName(session.account) });
-    return { icon: 'check', title: t.text('linkedTitle'), text };
-  }
+  if (session) return linked(session, flow, t);
   if (flow.isStarting) return { title: t.text('checking'), text: [], body: [placeholder('qr')] };
   if (flow.isAsking) return askAccount(flow, t);
   if (failure) return failed(failure, flow, t);
@@ -71,11 +68,32 @@ function screen(flow: Flow, t: Translator): Screen {
     return { icon: 'check', title: t.text('approvedTitle'), text: [t.text('approvedText')], body: [spinner()] };
   }
   if (pairing) return pairing.step === 'scanned' ? scanned(pairing, flow, t) : offer(pairing, flow, t);
-  const message = flow.state?.signedOut?.message;
+  return unlinked(flow, t);
+}
+
+function linked({ accountName: name, expiresAt }: Session, flow: Flow, t: Translator): Screen {
+  // An id such as `auth0|64f1` cannot stand in for the name.
+  const hasText = name || !t.text('linkedText').includes('{account}');
+  const time = expiresAt && new Date(expiresAt).toLocaleString([], { dateStyle: 'medium', timeStyle: 'short' });
   return {
-    icon: 'phone',
+    icon: 'check',
+    title: t.text('linkedTitle'),
+    text: hasText ? t.fill('linkedText', { account: accountName(name ?? '') }) : [],
+    body: [
+      !!time && h('p', { part: 'countdown' }, ...t.fill('linkedUntil', { time })),
+      flow.isTabOnly && h('p', { part: 'notice' }, t.text('sharedText')),
+    ],
+  };
+}
+
+function unlinked(flow: Flow, t: Translator): Screen {
+  const { message, expired, appReason } = flow.state?.signedOut ?? {};
+  const own = expired ? t.text('expiredText') : appReason && t.find(`appReason.${appReason}`);
+  return {
+    icon: expired ? 'clock' : 'phone',
     title: t.text('unlinkedTitle'),
-    text: [message && english(message)],
+    text: [own ?? (message && english(message))],
+    body: [!own && appReason && h('code', { part: 'reason' }, untrusted(appReason))],
     actions: [button('newCode', () => flow.retry(), t, 'primary')],
   };
 }
@@ -83,9 +101,10 @@ function screen(flow: Flow, t: Translator): Screen {
 function offer({ method, qr, code, refreshAt, expiresAt }: Pairing, flow: Flow, t: Translator): Screen {
   const waiting = placeholder(method, t.text('opening'));
   if (method === 'code') {
+    const typed = flow.account === flow.typedAccount && flow.account;
     return {
       title: t.text('codeTitle'),
-      text: t.fill('codeText', { account: accountName(flow.account ?? '') }),
+      text: typed ? t.fill('codeText', { account: accountName(typed) }) : [t.text('codeHint')],
       code: code && h('output', { part: 'code', 'aria-label': t.text('codeLabel') }, code),
       body: [code ? countdown('expiresIn', expiresAt, t) : waiting],
       actions: [button('useQr', () => flow.useQr(), t)],
@@ -112,7 +131,8 @@ function askAccount(flow: Flow, t: Translator): Screen {
   };
   const onsubmit = (event: Event) => {
     event.preventDefault();
-    flow.replace((event.target as Element).querySelector('input')?.value.trim());
+    flow.typedAccount = (event.target as Element).querySelector('input')?.value.trim();
+    flow.replace(flow.typedAccount);
   };
   const verbatim = { autocomplete: 'username', autocapitalize: 'none', spellcheck: 'false' };
   const form = h(

@@ -17,6 +17,7 @@ export const TEXTS = {
   accountInvalid: 'Enter a name of 1 to {max} bytes.',
   getCode: 'Get a code',
   codeTitle: 'Type this code on your phone',
+  codeHint: 'Open the app on your phone, and enter this code.',
   codeText: 'It works only for the account {account}.',
   codeLabel: 'Code to type',
   scannedTitle: 'Approve on your phone',
@@ -29,6 +30,9 @@ export const TEXTS = {
   approvedText: 'Adding this browser to your account. Your other devices stay signed in.',
   linkedTitle: 'This browser is linked',
   linkedText: 'It belongs to the account {account}.',
+  linkedUntil: 'The session ends on {time}.',
+  sharedText: 'Close this tab before you leave the computer.',
+  expiredText: 'The session has expired.',
   unlinkedTitle: 'This browser is not linked',
   newCode: 'Show a new code',
   retry: 'Try again',
@@ -121,9 +125,10 @@ export type TextKey = keyof typeof TEXTS;
 
 /**
  * Replacements for {@link TEXTS}, whose keys are the `TextKey`s. Any failure can also have a `title.REASON` and an
- * `advice.REASON`. Without an advice, the element shows the English one of the error.
+ * `advice.REASON`. Without an advice, the element shows the English one of the error. `appReason.CODE` explains a
+ * sign-out for which your backend shows the reason `CODE`.
  */
-export type Texts = Partial<Record<TextKey | `${'title' | 'advice'}.${ErrorReason}`, string>>;
+export type Texts = Partial<Record<TextKey | `${'title' | 'advice'}.${ErrorReason}` | `appReason.${string}`, string>>;
 
 export class Translator {
   readonly #texts: Record<string, string | undefined>;

@@ -8,9 +8,20 @@ function described({ platform, appVersion, name }: DeviceDescription): Field[] {
   return [platform, appVersion, name];
 }
 
+/** Omitted if there is none, so that nodes from before lifetimes verify the same bytes. */
+function lifetime(lifetimeMs?: number): Field[] {
+  return lifetimeMs ? [lifetimeMs] : [];
+}
+
 // A login page imports these two, and so does not carry the whole table.
-export function openTicketArguments(key: Id, device: DeviceDescription, location: string, codeAccount?: Id): Field[] {
-  return [key, ...described(device), location, ...(codeAccount ? ['code', codeAccount] : [])];
+export function openTicketArguments(
+  key: Id,
+  device: DeviceDescription,
+  location: string,
+  codeAccount?: Id,
+  lifetimeMs?: number,
+): Field[] {
+  return [key, ...described(device), location, ...(codeAccount ? ['code', codeAccount] : []), ...lifetime(lifetimeMs)];
 }
 
 /** WatchTicket, DenyTicket and CancelTicket. */
@@ -20,6 +31,12 @@ export function ticketArguments(ticket: Id): Field[] {
 
 export const argumentsOf = {
   register: (account: Id, key: Id, device: DeviceDescription): Field[] => [account, key, ...described(device)],
+  join: (account: Id, key: Id, device: DeviceDescription, lifetimeMs = 0): Field[] => [
+    account,
+    key,
+    ...described(device),
+    lifetimeMs,
+  ],
   setLimit: (account: Id, limit: number): Field[] => [account, limit],
   delete: (account: Id): Field[] => [account],
   signOutPrimary: (account: Id, endCompanions: boolean): Field[] => [account, endCompanions],
@@ -28,12 +45,24 @@ export const argumentsOf = {
   ticket: ticketArguments,
   scanReference: (reference: Id): Field[] => [reference],
   scanCode: (letters: string): Field[] => [undefined, letters],
-  approveTicket(approval: ApprovalFields & { signature: Id }, algorithm: Algorithm, number?: string): Field[] {
+  approveTicket(
+    approval: ApprovalFields & { signature: Id },
+    algorithm: Algorithm,
+    number?: string,
+    sessionLifetimeMs?: number,
+  ): Field[] {
     const { ticket, account, authEpoch, deviceKeyHash, replaces, approver, envelopeHash, lifetimeMs } = approval;
     const fields = [account, authEpoch, deviceKeyHash, replaces, approver, envelopeHash, lifetimeMs];
     // An ECDSA signature is malleable, so it must not be part of a request's identity.
     const signature = algorithm === 'Ed25519' ? approval.signature : undefined;
-    return [ticket, approvalOperation(approval), ...fields, signature, ...(number ? [number] : [])];
+    return [
+      ticket,
+      approvalOperation(approval),
+      ...fields,
+      signature,
+      ...(number ? [number] : []),
+      ...lifetime(sessionLifetimeMs),
+    ];
   },
 
   /** Unlink, UnlinkOthers, ResumeHandoffs, SkipHandoff and WatchHandoff. */

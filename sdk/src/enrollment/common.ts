@@ -3,7 +3,8 @@ import { Scope } from '../concurrency/abort.js';
 import type { Context } from '../context.js';
 import { utf8 } from '../encoding/bytes.js';
 import { fromFailure, invalid, KindredError, toFailure } from '../errors.js';
-import { ACCOUNT_BYTES_MAX, LABEL_BYTES_MAX, NAME_BYTES_MAX } from '../limits.js';
+import { browserName } from '../labels/browser-name.js';
+import { ACCOUNT_BYTES_MAX, LABEL_BYTES_MAX, LIFETIME_MS_MAX, LIFETIME_MS_MIN, NAME_BYTES_MAX } from '../limits.js';
 import { defaultPlatform } from '../platform.js';
 import { type DeviceRecord, type LinkedPhase, type PairingPhase, phaseId } from '../storage/record.js';
 import type { RecoveringPhase } from '../storage/record.js';
@@ -22,6 +23,12 @@ export function checkEndCompanions(value: boolean | undefined): boolean | undefi
   return value;
 }
 
+/** Returns 0 for no limit. */
+export function checkLifetime(ms = 0): number {
+  if (ms === 0 || (Number.isInteger(ms) && ms >= LIFETIME_MS_MIN && ms <= LIFETIME_MS_MAX)) return ms;
+  throw invalid('lifetimeMs', 'a whole number of ms, from 1 s to 365 days');
+}
+
 export function describeDevice(ctx: Context, override?: Partial<DeviceDescription>): DeviceDescription {
   const field = (name: keyof DeviceDescription, fallback: string, bytesMax: number) => {
     const text = override?.[name] ?? ctx.options.device?.[name] ?? fallback;
@@ -29,7 +36,7 @@ export function describeDevice(ctx: Context, override?: Partial<DeviceDescriptio
     throw invalid(`device.${name}`, `text of at most ${bytesMax} bytes`);
   };
   return {
-    name: field('name', '', NAME_BYTES_MAX),
+    name: field('name', defaultPlatform() === 'web' ? browserName() : '', NAME_BYTES_MAX),
     platform: field('platform', defaultPlatform(), LABEL_BYTES_MAX),
     appVersion: field('appVersion', '', LABEL_BYTES_MAX),
   };

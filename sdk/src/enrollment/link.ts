@@ -4,26 +4,52 @@ import { notify } from '../concurrency/observable.js';
 import type { Context, LiveState } from '../context.js';
 import { ticketArguments } from '../encoding/arguments.js';
 import { fromHex, hex, randomId, utf8 } from '../encoding/bytes.js';
-import { fromFailure, hasReason, KindredError } from '../errors.js';
+import { fromFailure, hasReason, invalid, KindredError } from '../errors.js';
 import { Pairing as PairingService } from '../gen/link/kindred/pairing/v1/pairing_pb.js';
 import { isBusy, unreachable } from '../rpc/status.js';
 import { withDiagnosis } from '../status/attach.js';
 import { type DeviceRecord, type LinkedPhase, type PairingPhase, phaseId } from '../storage/record.js';
 import type { LinkOptions, Pairing } from '../types.js';
 import { attemptOf } from './attempt.js';
-import { alreadyLinked, checkAccount, describeDevice, enroll, fail, outcomeOf, withKey } from './common.js';
+import {
+  alreadyLinked,
+  checkAccount,
+  checkLifetime,
+  describeDevice,
+  enroll,
+  fail,
+  outcomeOf,
+  withKey,
+} from './common.js';
 import { companionCall } from './pairing.js';
 
 function cancelled(): KindredError {
   return new KindredError('TICKET_CANCELLED', 'the pairing was cancelled on this device; link again');
 }
 
+export function newPairing(ctx: Context, { account, method, device, lifetimeMs }: LinkOptions): PairingPhase {
+  if (account !== undefined) checkAccount(account);
+  if (method === 'code') account ??= '';
+  else if (method && (method !== 'qr' || account)) throw invalid('method', "'code', or 'qr' without an account");
+  const id = hex(randomId());
+  return {
+    kind: 'pairing',
+    id,
+    requestId: id,
+    device: describeDevice(ctx, device),
+    account,
+    lifetimeMs: checkLifetime(lifetimeMs),
+  };
+}
+
+/** Whether a call that wants `fresh` continues `phase`. One that names no lifetime never lifts the pairing's. */
+export function continues(phase: PairingPhase, fresh: PairingPhase): boolean {
+  return phase.account === fresh.account && (!fresh.lifetimeMs || phase.lifetimeMs === fresh.lifetimeMs);
+}
+
 export async function link(ctx: Context, options: LinkOptions, signal: AbortSignal): Promise<LinkedPhase> {
   const { account } = options;
-  if (account !== undefined) checkAccount(account);
-  const id = hex(randomId());
-  const device = describeDevice(ctx, options.device);
-  const fresh: PairingPhase = { kind: 'pairing', id, requestId: id, device, account };
+  const fresh = newPairing(ctx, options);
   for (;;) {
     const phase = await enroll(ctx, signal, (record) => startOrJoin(ctx, record, fresh, signal)).catch(
       (error: unknown) => {
@@ -56,7 +82,7 @@ export async function link(ctx: Context, options: LinkOptions, signal: AbortSign
       ]);
     } catch (error) {
       // A pairing left over from an earlier run may have expired long ago. The caller wants one to display.
-      if (phase.id === id || shown || !hasReason(error, 'TICKET_EXPIRED')) throw explain(ctx, error, phase);
+      if (phase.id === fresh.id || shown || !hasReason(error, 'TICKET_EXPIRED')) throw explain(ctx, error, phase);
     } finally {
       unsubscribe();
     }
@@ -81,7 +107,7 @@ function explain(ctx: Context, error: unknown, started: PairingPhase): unknown {
 }
 
 async function startOrJoin(ctx: Context, record: DeviceRecord, fresh: PairingPhase, signal: AbortSignal) {
-  if (record.phase.kind === 'pairing' && record.phase.account === fresh.account) return record.phase;
+  if (record.phase.kind === 'pairing' && continues(record.phase, fresh)) return record.phase;
   const { phase } = await cancelPairing(ctx, record, signal);
   if (phase.kind === 'linked') return phase;
   await ctx.store.update(async (record) => ({ ...(await withKey(ctx, record)), phase: fresh }));

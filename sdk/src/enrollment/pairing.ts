@@ -14,7 +14,6 @@ import { fromRefusal } from '../rpc/status.js';
 import { fromDescription, fromNow } from '../session/convert.js';
 import { needsDiagnosis } from '../status/attach.js';
 import type { PairingPhase } from '../storage/record.js';
-import { storeFirstToken } from '../storage/token.js';
 import type { Pairing } from '../types.js';
 import { attemptOf } from './attempt.js';
 import { fail, linked, withAcceptedKey } from './common.js';
@@ -33,7 +32,12 @@ export function companionCall<M extends DescMethod>(
 }
 
 export function openingPairing({ account }: PairingPhase): Pairing {
-  return { method: account === undefined ? 'qr' : 'code', step: 'opening', account, contested: false };
+  return {
+    method: account === undefined ? 'qr' : 'code',
+    step: 'opening',
+    account: account || undefined,
+    contested: false,
+  };
 }
 
 /** Returns once the outcome is stored, or a new ticket is due. */
@@ -73,14 +77,13 @@ export async function runPairing(
 }
 
 async function storeLink(ctx: Context, phase: PairingPhase, outcome: pb.Linked): Promise<void> {
-  const { account, session, envelope, receipt, token, listing } = outcome;
-  const id = hex(session);
+  const { account, session, envelope, receipt } = outcome;
   await ctx.store.updatePhase(phase, async () => {
     // The token goes first, so that every tab that sees the session finds it. Without it, the session renews.
-    if (token) await storeFirstToken(ctx.store, token, id, ctx.key).catch(() => {});
-    ctx.firstListing = { session: id, listing };
+    const extras = await ctx.parts.keepLinkExtras(ctx, outcome).catch(() => {});
     return linked({
-      id,
+      ...extras,
+      id: hex(session),
       account: hex(account),
       role: 'companion',
       ticket: phase.ticket,
@@ -108,10 +111,11 @@ async function openTicket(
 ) {
   const deviceKey = publicKeyOf(ctx.key);
   const account = phase.account === undefined ? undefined : utf8(phase.account);
-  const fields = { deviceKey, account, requester: { device: fromDescription(phase.device) } };
+  const sessionLifetimeMs = BigInt(phase.lifetimeMs ?? 0);
+  const fields = { deviceKey, account, sessionLifetimeMs, requester: { device: fromDescription(phase.device) } };
   const method = account ? pb.Method.CODE : pb.Method.QR;
   // The gateway fills in the location.
-  const args = openTicketArguments(deviceKey, phase.device, '', account);
+  const args = openTicketArguments(deviceKey, phase.device, '', account, phase.lifetimeMs);
   const call = companionCall(
     ctx,
     pb.Pairing.method.openTicket,

@@ -47,14 +47,10 @@ function recoveryCall<M extends DescMethod>(
 
 type Started = Promise<LinkedPhase | RecoveringPhase>;
 
-/** Runs `start`, then waits for the recovery if it returned one. Only that wait is exempt from the default deadline. */
-export function becomePrimary(ctx: Context, options: RecoverOptions, start: (signal: AbortSignal) => Started) {
-  return ctx.wait(options, async (signal) => {
-    const phase = await new Scope([signal], options.timeoutMs ?? ctx.timeoutMs).run(start);
-    if (phase.kind === 'linked') return phase;
-    notify(options.onWaiting, toRecovery(phase.recovery));
-    return outcomeOf(ctx, phase.id, ended(), signal);
-  });
+/** Waits until the leading tab has finished the recovery. */
+export function awaitRecovery(ctx: Context, phase: RecoveringPhase, options: RecoverOptions, signal: AbortSignal) {
+  notify(options.onWaiting, toRecovery(phase.recovery));
+  return outcomeOf(ctx, phase.id, ended(), signal);
 }
 
 /** Starts a recovery, or joins the stored one. One without a waiting period is completed at once. */

@@ -1,11 +1,12 @@
 // The approver's side of a pairing.
 import { firstOf, sleep } from '../concurrency/abort.js';
+import type { Context } from '../context.js';
 import type { DeviceKey } from '../crypto/keys.js';
 import { argumentsOf } from '../encoding/arguments.js';
 import { EMPTY, fromHex, hex, parseId, randomId, sha256 } from '../encoding/bytes.js';
 import { approvalBytes, type ApprovalFields, matchNumber } from '../encoding/canonical.js';
 import { parseScanInput } from '../encoding/scan-input.js';
-import { invalid, KindredError } from '../errors.js';
+import { hasReason, invalid, KindredError } from '../errors.js';
 import { NetworkMatch, Pairing, type ScanTicketReply } from '../gen/kindred/pairing/v1/pairing_pb.js';
 import { currentApp } from '../labels/app.js';
 import { ENVELOPE_BYTES_MAX } from '../limits.js';
@@ -16,20 +17,16 @@ import type { Identity } from '../session/identity.js';
 import { withDiagnosis } from '../status/attach.js';
 import type { Attempt } from '../status/types.js';
 import type { ApproveOptions, Receipt, RequestContext, ScannedRequest } from '../types.js';
+import { checkLifetime } from './common.js';
 
-/** A code works only once its request has reached the account, which may be just after the companion shows it. */
+/** How long a typed code waits for its link request: before it is sent, and after it was not found. */
+const LINK_REQUEST_LEAD_MS = 500;
 const LINK_REQUEST_WAIT_MS = 2_000;
 
 export async function scan(me: Identity, text: string, signal: AbortSignal): Promise<ScannedRequest> {
   const input = parseScanInput(text);
   const { ctx, homeRegion } = me;
   const isCode = typeof input === 'string';
-  if (isCode) {
-    await firstOf<unknown>(signal, [
-      (signal) => ctx.live.until((live) => live.linkRequest !== undefined, signal),
-      (signal) => sleep(LINK_REQUEST_WAIT_MS, signal),
-    ]);
-  }
   const topic = isCode ? 'code' : input.ticket;
   const region = isCode ? homeRegion : input.region;
   const app = currentApp(ctx.options) ?? me.phase.devices.find(({ id }) => id === me.id);
@@ -38,13 +35,15 @@ export async function scan(me: Identity, text: string, signal: AbortSignal): Pro
     throw withDiagnosis(ctx, error, { region, ...approver, ...attempt });
   };
   if (!isCode) ctx.proofs.keepNonce(topic, input.nonce);
-  const reply = await callAs(me, Pairing.method.scanTicket, signal, {
-    topic,
-    // Only the cluster knows a code's ticket. The account's shard is the likeliest to hold it.
-    ticket: isCode ? undefined : fromHex(input.ticket),
-    args: isCode ? argumentsOf.scanCode(input) : argumentsOf.scanReference(input.reference),
-    message: (proof) => ({ proof, homeRegion, ...(isCode ? { code: input } : { reference: input.reference }) }),
-  })
+  const send = () =>
+    callAs(me, Pairing.method.scanTicket, signal, {
+      topic,
+      // Only the cluster knows a code's ticket. The account's shard is the likeliest to hold it.
+      ticket: isCode ? undefined : fromHex(input.ticket),
+      args: isCode ? argumentsOf.scanCode(input) : argumentsOf.scanReference(input.reference),
+      message: (proof) => ({ proof, homeRegion, ...(isCode ? { code: input } : { reference: input.reference }) }),
+    });
+  const reply = await (isCode ? sendCode(ctx, send, signal) : send())
     // Pairings are counted under the companion's platform and version, which a failed scan does not reveal.
     .catch(failedAt({ stage: 'scan', platform: '', appVersion: '' }));
   const device = toDescription(reply.requester?.device);
@@ -63,6 +62,7 @@ export async function scan(me: Identity, text: string, signal: AbortSignal): Pro
     duringIncident: reply.isDuringIncident,
     number,
     expiresAt: fromNow(reply.ticketTtlMs),
+    lifetimeMs: Number(reply.sessionLifetimeMs) || undefined,
     companions: reply.companions,
     companionLimit: reply.companionLimit,
     lookalikes: me.phase.devices
@@ -74,6 +74,25 @@ export async function scan(me: Identity, text: string, signal: AbortSignal): Pro
       ctx.run(options, (signal) => decision.approve(options, signal)).catch(failedAt(approval)),
     deny: (options) => ctx.run(options, (signal) => decision.deny(signal)),
   };
+}
+
+/**
+ * A code for one account works only once its request has reached that account, which may be just after the companion
+ * shows it. A code for any account has no request. Each miss counts as a guess, so only a late request causes a repeat.
+ */
+async function sendCode<T>(ctx: Context, send: () => Promise<T>, signal: AbortSignal): Promise<T> {
+  const isRequestedWithin = (ms: number) =>
+    firstOf(signal, [
+      (signal) => ctx.live.until((live) => live.linkRequest !== undefined, signal).then(() => true),
+      (signal) => sleep(ms, signal).then(() => false),
+    ]);
+  if (await isRequestedWithin(LINK_REQUEST_LEAD_MS)) return send();
+  try {
+    return await send();
+  } catch (error) {
+    if (hasReason(error, 'TICKET_NOT_FOUND') && (await isRequestedWithin(LINK_REQUEST_WAIT_MS))) return send();
+    throw error;
+  }
 }
 
 function toContext({ network, place, approverPlace, origin }: NonNullable<ScanTicketReply['context']>): RequestContext {
@@ -104,10 +123,11 @@ class Decision {
     this.#key = me.key;
   }
 
-  async approve({ envelope = EMPTY, replaces }: ApproveOptions, signal: AbortSignal): Promise<Receipt> {
+  async approve({ envelope = EMPTY, replaces, lifetimeMs }: ApproveOptions, signal: AbortSignal): Promise<Receipt> {
     if (!ArrayBuffer.isView(envelope) || !(envelope.length <= ENVELOPE_BYTES_MAX)) {
       throw invalid('envelope', `a Uint8Array of at most ${ENVELOPE_BYTES_MAX} bytes`);
     }
+    const sessionLifetimeMs = BigInt(checkLifetime(lifetimeMs));
     const { me, topic, number, deviceKeyHash } = this;
     const { ticket, authEpoch, ticketTtlMs } = this.scanned;
     const fields: ApprovalFields = {
@@ -116,7 +136,8 @@ class Decision {
       envelopeHash: await sha256(envelope),
     };
     const bytes = approvalBytes(await me.ctx.proofs.cluster(signal), fields);
-    if (this.#sent?.signed !== hex(bytes)) this.#sent = { signed: hex(bytes), requestId: randomId() };
+    const signed = `${hex(bytes)} ${sessionLifetimeMs}`;
+    if (this.#sent?.signed !== signed) this.#sent = { signed, requestId: randomId() };
     const sent = this.#sent;
     const { requestId } = sent;
     sent.signature ??= me.ctx.sign(this.#key, bytes, 'Approval', signal).catch((error: unknown) => {
@@ -127,8 +148,8 @@ class Decision {
     try {
       const reply = await callAs(me, Pairing.method.approveTicket, signal, {
         ...{ topic, ticket, requestId, authEpoch, key: this.#key },
-        args: argumentsOf.approveTicket(approval, this.#key.algorithm, number),
-        message: (proof) => ({ proof, approval, envelope, number }),
+        args: argumentsOf.approveTicket(approval, this.#key.algorithm, number, lifetimeMs),
+        message: (proof) => ({ proof, approval: { ...approval, sessionLifetimeMs }, envelope, number }),
       });
       const { session, policyVersion } = required(reply.receipt, 'receipt');
       return { id: hex(session), policyVersion: Number(policyVersion) || undefined };

@@ -82,6 +82,8 @@ export class Handoffs {
    *
    * After a failed or expired attempt, it returns that status at once until the source calls `send` again. An ended
    * handoff is eventually removed, and this call then waits for a new one, so remember the outcome yourself.
+   *
+   * A device that joined by a login does not wait: it gets `skipped`, unless a sibling has already begun to send.
    */
   receive(options: ReceiveOptions): Promise<HandoffStatus> {
     const ctx = this.#ctx;

@@ -30,6 +30,8 @@ export type ChunkCallback = (index: number, status: HandoffStatus, signal: Abort
 
 export class Transfer {
   readonly status: Observable<HandoffStatus>;
+  /** No device approved a joined one, so none is about to begin its handoff. */
+  readonly #expectsNone: boolean;
 
   constructor(
     private readonly me: Identity,
@@ -37,9 +39,11 @@ export class Transfer {
     private readonly options: TransferOptions = {},
   ) {
     this.status = new Observable(unknownStatus(companion));
+    this.#expectsNone = companion === me.id && me.phase.joined === true;
   }
 
   update(report: HandoffStatus): void {
+    if (this.#expectsNone && report.state === 'not-started') report = { ...report, state: 'skipped', stall: undefined };
     const before = this.status.value;
     const after = merge(before, report);
     if (isSame(before, after)) return;

@@ -7,8 +7,10 @@
 
 // checks/ decides without I/O, by the rules of the Rust client, and backend/ talks to the nodes.
 export { type ErrorReason, KindredError } from '../errors.js';
+export { type AuthJsHooks, authJsHooks, type AuthJsOptions } from './auth-js.js';
 export type { AccountChange, AccountSessions, EndedSessions, ListedSession } from './backend/accounts.js';
 export type { CancelRecoveryRequest, ListedRecovery, SignOutAllRequest, SignOutRequest } from './backend/accounts.js';
+export type { EndSessionsRequest, SetNameRequest } from './backend/accounts.js';
 export type * from './backend/event-types.js';
 export type { EventStream, EventStreamOptions } from './backend/events.js';
 export type { Role, Session } from './checks/verdict.js';

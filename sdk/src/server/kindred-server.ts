@@ -4,6 +4,7 @@ import { invalid, KindredError } from '../errors.js';
 import { CALL_TIMEOUT_MS } from '../limits.js';
 import type { CallOptions } from '../types.js';
 import type { AccountChange, AccountSessions, CancelRecoveryRequest, EndedSessions } from './backend/accounts.js';
+import type { EndSessionsRequest, SetNameRequest } from './backend/accounts.js';
 import { type SignOutAllRequest, type SignOutRequest, toAccountSessions, toEndedSessions } from './backend/accounts.js';
 import type { KindredEvent } from './backend/event-types.js';
 import { type EventStream, eventStream, type EventStreamOptions } from './backend/events.js';
@@ -161,6 +162,11 @@ export class KindredServer {
     return toAccountSessions(await this.#call('list-sessions', { account }, options));
   }
 
+  /** Sets the name under which devices show the account. It needs cluster version 4. */
+  async setName(request: SetNameRequest, options?: CallOptions): Promise<void> {
+    await this.#call('set-name', request, options);
+  }
+
   /**
    * Ends one session. The result is empty if it had already ended.
    *
@@ -170,7 +176,7 @@ export class KindredServer {
    * {@includeCode ../../examples/server.ts#stolen}
    */
   async signOut(request: SignOutRequest, options?: CallOptions): Promise<EndedSessions> {
-    return toEndedSessions(await this.#call('sign-out', request, options));
+    return this.#endSessions('sign-out', request, options);
   }
 
   /**
@@ -180,7 +186,8 @@ export class KindredServer {
    * primary with no waiting period, so verify the owner first. After a password change, use {@link revokeAccess}.
    */
   async signOutAll({ keepPrimary, ...request }: SignOutAllRequest, options?: CallOptions): Promise<EndedSessions> {
-    return toEndedSessions(await this.#call('sign-out-all', { keep_primary: keepPrimary, ...request }, options));
+    const body = { keep_primary: keepPrimary, ...request };
+    return this.#endSessions('sign-out-all', body, options);
   }
 
   /**
@@ -193,8 +200,8 @@ export class KindredServer {
    * @example
    * {@includeCode ../../examples/server.ts#revoke}
    */
-  async revokeAccess(request: AccountChange, options?: CallOptions): Promise<EndedSessions> {
-    return toEndedSessions(await this.#call('revoke-access', request, options));
+  async revokeAccess(request: EndSessionsRequest, options?: CallOptions): Promise<EndedSessions> {
+    return this.#endSessions('revoke-access', request, options);
   }
 
   /** Objects on the owner's behalf. Returns false if the recovery had completed, expired or been replaced. */
@@ -260,6 +267,11 @@ export class KindredServer {
   #check(): (request: HttpRequest) => Promise<HttpAnswer> {
     void this.#start();
     return (request) => this.#caughtUp().then(() => this.#checker.checkHttp(request));
+  }
+
+  async #endSessions(name: string, { showReason, ...request }: EndSessionsRequest, options?: CallOptions) {
+    // Older nodes refuse a field that they do not know, even if it is false.
+    return toEndedSessions(await this.#call(name, { show_reason: showReason || undefined, ...request }, options));
   }
 
   #call(name: string, body: object, options: CallOptions = {}): Promise<JsonObject> {

@@ -57,3 +57,6 @@ export const WEBHOOK_SECRET_BYTES_MIN = 24;
 // WebSockets.
 export const SOCKET_PROOF_TIMEOUT_MS = 10_000;
 export const SOCKET_PROOF_BYTES_MAX = 16 * 1024;
+
+/** How long the hooks for Auth.js wait for the OpenID Connect provider. */
+export const PROVIDER_TIMEOUT_MS = 5_000;

@@ -137,8 +137,12 @@ class AccountWatch {
     const { sessions, authEpoch, locked, recovery, recordVersion } = records;
     this.#set = { ...this.#set, sessions };
     this.#recordVersion = recordVersion;
+    const devices = sessions.map(toStoredDevice);
+    const own = devices.find(({ id }) => id === this.me.id);
     await this.me.update({
-      devices: sessions.map(toStoredDevice),
+      ...(own && { role: own.role, joined: own.joined, expiresAt: own.expiresAt }),
+      accountName: records.accountName || undefined,
+      devices,
       authEpoch: String(authEpoch),
       locked,
       recovery: recovery && toStoredRecovery(recovery),

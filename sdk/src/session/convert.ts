@@ -25,6 +25,7 @@ export function toDevice(device: StoredDevice, ownSession: string, clockAheadMs:
     current: device.id === ownSession,
     linkedAt: device.linkedAt + clockAheadMs,
     lastSeenAt: device.lastSeenAt + clockAheadMs,
+    expiresAt: device.expiresAt && device.expiresAt + clockAheadMs,
     deviceKey: fromHex(device.deviceKey),
   };
 }

@@ -35,13 +35,22 @@ export function endReason({ store }: Context): EndReason | undefined {
 function explain(tombstone: pb.Tombstone, phase: LinkedPhase): SignedOut {
   const reason = (pb.EndReason[tombstone.reason] ?? 'END_REASON_UNSPECIFIED') as EndReason;
   const by = actorOf(tombstone, phase);
-  const account = fromUtf8(fromHex(phase.account));
-  return { account, reason, endedAt: Number(tombstone.wallMs) || undefined, by, message: describe(reason, by.name) };
+  return {
+    account: fromUtf8(fromHex(phase.account)),
+    accountName: phase.accountName,
+    reason,
+    expired: tombstone.expired || undefined,
+    appReason: tombstone.appReason || undefined,
+    endedAt: Number(tombstone.wallMs) || undefined,
+    by,
+    message: tombstone.expired ? 'This device was signed out because its session expired.' : describe(reason, by.name),
+  };
 }
 
-function actorOf({ actor }: pb.Tombstone, phase: LinkedPhase): SignedOut['by'] {
+function actorOf({ actor, expired }: pb.Tombstone, phase: LinkedPhase): SignedOut['by'] {
   if (actor.case === 'actorOperator') return { kind: 'operator', name: actor.value };
-  if (actor.case !== 'actorSession') return { kind: 'server' };
+  // For the sake of older clients, the wire attributes an expiry to the session itself.
+  if (actor.case !== 'actorSession' || expired) return { kind: 'server' };
   const id = hex(actor.value);
   const name = phase.devices.find((device) => device.id === id)?.name || undefined;
   return { kind: id === phase.id ? 'self' : 'device', id, name };

@@ -3,6 +3,7 @@ import { hex } from '../encoding/bytes.js';
 import { Role, type SessionRecord } from '../gen/kindred/session/v1/model_pb.js';
 import type { StoredDevice } from '../storage/record.js';
 import { toDescription } from './convert.js';
+import { expiryOf } from './expiry.js';
 
 export function toStoredDevice(record: SessionRecord): StoredDevice {
   return {
@@ -10,6 +11,8 @@ export function toStoredDevice(record: SessionRecord): StoredDevice {
     ...toDescription(record.device),
     role: record.role === Role.PRIMARY ? 'primary' : 'companion',
     pinned: record.pinned,
+    joined: record.joined || undefined,
+    expiresAt: expiryOf(record),
     linkedAt: Number(record.linkedWallMs),
     lastSeenAt: Number(record.seenWallMs || record.linkedWallMs),
     deviceKey: hex(record.deviceKey),

@@ -34,8 +34,11 @@ export interface PairingPhase {
   /** Of OpenTicket. */
   requestId: string;
   device: DeviceDescription;
-  /** For a typed code. */
+  /** For a typed code. Empty if any account may type it. */
   account?: string;
+  lifetimeMs?: number;
+  /** Set if the cluster has answered a Join by asking for this approval. */
+  isForJoin?: boolean;
   /** Stored before it is displayed. */
   ticket?: string;
   /** The ticket's. Known only with a QR code. */
@@ -60,7 +63,11 @@ export interface LinkedPhase {
   id: string;
   /** Hexadecimal, because an account id may contain any byte. */
   account: string;
+  accountName?: string;
   role: Role;
+  joined?: boolean;
+  /** On the cluster's clock. */
+  expiresAt?: number;
   ticket?: string;
   policyVersion?: number;
   /** Base64url. */

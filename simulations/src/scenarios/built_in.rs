@@ -41,6 +41,7 @@ built_in! {
     "hour-without-nodes",
     "idle-for-weeks",
     "ids-are-not-reused",
+    "joins",
     "keep-after-upgrade",
     "lagging-watch",
     "late-acknowledgements",

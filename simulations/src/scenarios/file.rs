@@ -5,7 +5,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use kindred_cli::config::Join;
 use kindred_core::cluster::version::ClusterVersion;
+use kindred_node::JoinMode;
 use serde::Deserialize;
 use toml::Table;
 
@@ -67,6 +69,8 @@ struct RawWorld {
     automatic_placement: bool,
     /// `accounts.reuse_deleted_ids`.
     reuse_deleted_ids: bool,
+    /// `accounts.join`.
+    join: Join,
     /// `events.retention`.
     event_retention: String,
     /// The highest cluster version that a node supports before its upgrade.
@@ -93,6 +97,7 @@ impl Default for RawWorld {
             split_above: "off".into(),
             automatic_placement: true,
             reuse_deleted_ids: false,
+            join: Join::Off,
             event_retention: "3d".into(),
             upgrades_from: ClusterVersion::INITIAL.0,
             founds_for: "1d".into(),
@@ -279,6 +284,11 @@ impl Scenario {
         setup.bootstrap_window = Duration::from_millis(parse_ms(&self.world.founds_for)?);
         setup.event_retention = Duration::from_millis(parse_ms(&self.world.event_retention)?);
         setup.reuses_deleted_ids = self.world.reuse_deleted_ids;
+        setup.join = match self.world.join {
+            Join::Off => JoinMode::Off,
+            Join::Approval => JoinMode::Approval,
+            Join::Allowed => JoinMode::Allowed,
+        };
         setup.old_release = ClusterVersion(self.world.upgrades_from);
         setup.admission = self.admission.config(seed);
         Ok(setup)
@@ -352,6 +362,7 @@ impl Scenario {
         spec.features = self.feature.iter().map(|it| (it.name.clone(), self.drawn.contains(&it.name))).collect();
         (spec.admission, spec.reuses_deleted_ids) = (setup.admission, setup.reuses_deleted_ids);
         (spec.has_event_consumers, spec.has_successions) = (self.run.events, self.run.successions);
+        spec.join = setup.join;
         spec.has_long_watches = self.run.long_watches;
         let mut names = Names::new(setup.region_names());
         for (raw, number) in self.step.iter().zip(1_usize..) {

@@ -16,6 +16,7 @@
 //! split_above = "16KiB"          # cluster.split_above; off by default
 //! automatic_placement = false    # upgrade.automatic_placement; true by default
 //! reuse_deleted_ids = true       # accounts.reuse_deleted_ids
+//! join = "allowed"               # accounts.join; unless it is off, adds accounts whose devices join and expire
 //! event_retention = "3s"         # events.retention
 //! upgrades_from = 2              # the cluster version of nodes before `upgrade`; 1 by default
 //! founds_for = "10s"             # bootstrap window
@@ -204,7 +205,7 @@
 //! | `low_disk_leader` | A node led for 8 s while it was low on disk and another voter had room |
 //! | `early_election` | A replica skipped the lease of a leader that had kept its majority for 40 s (I35) |
 //! | `handoff_overdue` | For 12 s of shard time, a handoff is past its deadline, or lacks its timer or account (I13) |
-//! | `timeout_overdue` | At the end, a timeout is 12 s of shard time late (I13), or an account still migrates |
+//! | `timeout_overdue` | At the end, a timeout is 12 s of shard time late (I13, I51), or an account still migrates |
 //! | `effect_not_delivered` | An outbox effect was acknowledged but not applied, or is still pending at the end |
 //! | `await_returned_early` | `Await` counted a gateway without the revocation, or missed a node that was down |
 //! | `unavailable_with_effect` | A write that was sent once took effect, although it got SHARD_UNAVAILABLE |
@@ -212,6 +213,11 @@
 //! | `life_cycle` | An account recovery ignored an objection, or a reserved id was registered again (I16, I27) |
 //! | `succession` | A change of phone ended the wrong sessions, gave the wrong reason or had the wrong wait (P1, P2) |
 //! | `deleted_account_applies` | A session, token, approval, code or number outlived its deleted account (I43) |
+//! | `join` | A join added a second session, ended one, or skipped the limit, quarantine or approval (I49) |
+//! | `signed_out_device_rejoins` | An ended session's key, or a login from before a sign-out, has joined (I50) |
+//! | `session_lifetime` | A session got the wrong lifetime, or its expiry the wrong reason (I51, I52) |
+//! | `account_name` | An account lost its name (I53) |
+//! | `code_without_account` | Such a code missed its ticket, served two accounts or needed no match number (I54) |
 //! | `event_missing` | A committed change has no event, or a consumer got neither the event nor a gap (I42) |
 //! | `event_differs` | A delivered event is not a committed one, or its id or content changed (I42) |
 //! | `event_order` | An account's events skip a number or arrive out of order, or the stream repeats one (I42) |

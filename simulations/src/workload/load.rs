@@ -10,6 +10,7 @@ use futures::stream::FuturesUnordered;
 use kindred_check::Level;
 use kindred_client::request_id;
 use kindred_core::limits::COMPANION_LIMIT_DEFAULT;
+use kindred_node::JoinMode;
 use kindred_recorder::driver::{Actor, LinkOptions, Route};
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
 use rand::rngs::StdRng;
@@ -22,7 +23,7 @@ use super::clients::Clients;
 use super::clients::account::{PendingChange, SimAccount};
 use super::clients::mix::Action;
 use super::injectors::topology_events;
-use super::operations::succession;
+use super::operations::{joins, succession};
 use super::run_state::{Phase, Rollout};
 use super::spec::WorkloadSpec;
 use super::{drills, extra_load, handoffs, script};
@@ -51,6 +52,9 @@ pub async fn run(clients: &Arc<Clients>, spec: &Rc<WorkloadSpec>) {
     }
     if spec.has_successions {
         tasks.push(Box::pin(succession::run(clients, spec)));
+    }
+    if spec.join != JoinMode::Off {
+        tasks.push(Box::pin(joins::run(clients, spec)));
     }
     if !sim_accounts.is_empty() {
         tasks.push(Box::pin(handoffs::run(clients, spec)));

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use kindred_node::JoinMode;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -60,6 +61,8 @@ pub struct WorkloadSpec {
     /// The limits of every node.
     pub admission: kindred_admission::Config,
     pub reuses_deleted_ids: bool,
+    /// Unless it is off, accounts of their own get devices that join and expire.
+    pub join: JoinMode,
     /// Whether a stream and a webhook endpoint receive the events.
     pub has_event_consumers: bool,
     /// Whether accounts of their own change phones.
@@ -96,6 +99,7 @@ impl WorkloadSpec {
             features: Vec::new(),
             admission: kindred_admission::Config::default(),
             reuses_deleted_ids: false,
+            join: JoinMode::Off,
             has_event_consumers: false,
             has_successions: false,
             has_long_watches: false,

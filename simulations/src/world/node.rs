@@ -272,6 +272,7 @@ impl SimNode {
             snapshot_rate: setup.snapshot_rate,
             account_recovery_wait: Some(ACCOUNT_RECOVERY_WAIT),
             reuses_deleted_ids: setup.reuses_deleted_ids,
+            join: setup.join,
             events: EventOptions {
                 retention: setup.event_retention,
                 locks: true,

@@ -7,7 +7,7 @@ use kindred_core::cluster::features::{Feature, Features};
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_node::vault::Keks;
-use kindred_node::{EventOptions, RaftOptions};
+use kindred_node::{EventOptions, JoinMode, RaftOptions};
 use kindred_wire::caller::Role;
 use rand::RngExt as _;
 use serde::{Deserialize, Serialize};
@@ -130,6 +130,7 @@ pub struct Setup {
     /// The highest cluster version that a node supports before its upgrade.
     pub old_release: ClusterVersion,
     pub reuses_deleted_ids: bool,
+    pub join: JoinMode,
     pub event_retention: Duration,
     /// Bytes per second of all snapshots that a node sends.
     pub snapshot_rate: u64,
@@ -161,6 +162,7 @@ impl Setup {
             features: Feature::ALL.into(),
             old_release: ClusterVersion::INITIAL,
             reuses_deleted_ids: false,
+            join: JoinMode::Off,
             event_retention: EventOptions::default().retention,
             snapshot_rate: 32 << 20,
             shards_per_region: 1,

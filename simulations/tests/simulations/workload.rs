@@ -92,6 +92,14 @@ fn lifecycle_steps_and_their_events_survive_faults() {
 }
 
 #[test]
+fn joins_lifetimes_and_codes_without_an_account_survive_faults() {
+    let summary = assert_passes("joins", 1, &[]);
+    for rule in ["join", "signed_out_device_rejoins", "session_lifetime", "account_name", "code_without_account"] {
+        assert!(summary["checkers"][rule]["judged"].as_u64() > Some(0), "{rule}: {summary:#}");
+    }
+}
+
+#[test]
 fn scans_report_where_a_ticket_was_opened() {
     let summary = assert_passes("request-context", 1, &[]);
     assert!(summary["checkers"]["request_context"]["judged"].as_u64() > Some(1), "{summary:#}");

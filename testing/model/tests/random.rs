@@ -24,6 +24,9 @@ const REQUIRED: &str = "
     SignOutPrimary:EndedOthers SignOutPrimary:CallerNotAllowed SignOutPrimary:SetVersionConflict
     SignOutPrimary:AccountLocked AccountRecovery::Approve:AccountRecovery AccountRecovery::Approve:NoRecovery
     AccountRecovery::Approve:CallerNotAllowed Register:RegisteredAgain MarkDeleted:AccountExists
+    Join:Session Join:FirstSession Join:Ended Join:DeviceKeyAlreadyLinked Join:AccountNotFound Join:AccountLocked
+    Join:InvalidRequest Join:StepUpRequired Join:CompanionLimitReached Join:PolicyLimitReached ended:SessionExpired
+    SetName:Done SetName:CallerNotAllowed SetName:InvalidRequest Approve:LinkedByUnboundCode ScanCode:TicketAlreadyUsed
     SaveWebhook:Done SaveWebhook:SetVersionConflict
     RevokeUnclaimed:Done RevokeUnclaimed:Claimed RevokeAccess:Done RevokeAccess:EndedOthers
     RevokeAccess:SetVersionConflict Register:InvalidRequest event:AccountLocked event:AccountUnlocked

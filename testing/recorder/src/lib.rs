@@ -27,7 +27,7 @@ mod watch;
 use kindred_check::{Outcome, Refusal, Throttle};
 use kindred_client::Error;
 use kindred_wire::reason::{Reason, Retry};
-use kindred_wire::status::{LOST_REGION, POLICY_VERSION, SCOPE, metadata, retry_after, tombstone};
+use kindred_wire::status::{LOST_REGION, POLICY_VERSION, SCOPE, WHY, metadata, retry_after, tombstone};
 
 pub use calls::RecordingClient;
 pub use gateway::{FeedFollower, RecordingGateway};
@@ -57,6 +57,7 @@ pub fn throttle(error: &Error) -> Option<Throttle> {
         reason: reason.name().to_owned(),
         scope: metadata(status).get(SCOPE).cloned(),
         retry_after_ms: retry_after(status).and_then(|delay| u64::try_from(delay.as_millis()).ok()),
+        wrong_codes: metadata(status).get(WHY).is_some_and(|why| why.contains("wrong codes")),
     })
 }
 
@@ -84,8 +85,12 @@ mod tests {
     #[test]
     fn throttle_keeps_its_scope_and_delay() {
         let outcome = |it: Failure| failure(&Error::from(tonic::Status::from(it)));
-        let expected =
-            Throttle { reason: "RATE_LIMITED".into(), scope: Some("device".into()), retry_after_ms: Some(70) };
+        let expected = Throttle {
+            reason: "RATE_LIMITED".into(),
+            scope: Some("device".into()),
+            retry_after_ms: Some(70),
+            wrong_codes: false,
+        };
         let limited = Failure::new(Reason::RateLimited).with(SCOPE, "device").after(70);
         assert_eq!(outcome(limited), Outcome::Throttled(expected));
         assert_eq!(outcome(Failure::new(Reason::ShardUnavailable)), Outcome::Unknown);

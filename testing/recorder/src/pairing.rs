@@ -92,6 +92,18 @@ impl RecordingClient<'_> {
         .await
     }
 
+    /// Opens a ticket whose code any account can type. In the history, its account is empty.
+    pub async fn open_code_without_account(
+        self,
+        device: &Device,
+        requester: &Requester,
+        request: RequestId,
+    ) -> Result<pairing::OpenTicketReply, Error> {
+        let op = Operation::OpenCode { device_key: device.key().to_string(), account: String::new() };
+        let open = self.client.open_code_without_account(device, requester, request);
+        self.attempt(op, open, |reply| record::opened(reply, self.node)).await
+    }
+
     /// Submits a typed code. Set `wrong` if no companion was given this code for the account.
     pub async fn scan_code(
         self,

@@ -166,7 +166,7 @@ pub fn explained(reply: &session::WhySignedOutReply) -> Answer {
 pub fn tombstone(source: &session::Tombstone) -> Tombstone {
     Tombstone {
         session: source.session.as_ref().map(|s| hex(&s.session)).unwrap_or_default(),
-        reason: source.reason().as_str_name().to_owned(),
+        reason: kindred_wire::convert::tombstone_reason_name(source).to_owned(),
         command: hex(&source.command),
         log_index: source.log_index,
         set_version: source.set_version,

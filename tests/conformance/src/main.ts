@@ -14,6 +14,8 @@ Drives clients against a new cluster. KINDRED_BIN must name the kindred binary.
 
   --adapter COMMAND   A shell command that starts an adapter, or one of the built-in names; repeatable
                       [default: typescript and android]
+  --role ROLE         Test the clients as primary or as companion; repeatable
+                      [default: both for the built-in adapters, and otherwise primary]
   --only TEXT         Run only the cases whose name contains the text; repeatable
   --timeout SECONDS   The deadline of each call, 1 to 3600 [default: 90]
   --verbose           Print the requests of every case
@@ -22,8 +24,12 @@ Drives clients against a new cluster. KINDRED_BIN must name the kindred binary.
 
 The exit status is 0 if all cases pass, 1 if one fails, and 2 if the suite cannot run.`;
 
+const BUILT_IN = ['typescript', 'android'];
+const ROLES = ['primary', 'companion'];
+
 const OPTIONS = {
   adapter: { type: 'string', multiple: true },
+  role: { type: 'string', multiple: true },
   only: { type: 'string', multiple: true },
   timeout: { type: 'string', default: '90' },
   verbose: { type: 'boolean' },
@@ -45,10 +51,13 @@ function adapterFor(command: string, index: number): Adapter {
 
 async function main(): Promise<number> {
   const { values } = parseArgs({ options: OPTIONS });
-  const { adapter = ['typescript', 'android'], only = [''], timeout, verbose, list, help } = values;
-  const unmatched = only.find((text) => !CASES.some(({ name }) => name.includes(text)));
-  if (unmatched !== undefined) throw new Error(`no case has "${unmatched}" in its name; --list prints the names`);
-  const cases = CASES.filter(({ name }) => only.some((text) => name.includes(text)));
+  const { adapter = BUILT_IN, only = [''], timeout, verbose, list, help } = values;
+  const roles = values.role ?? (adapter.every((name) => BUILT_IN.includes(name)) ? ROLES : ['primary']);
+  if (roles.some((role) => !ROLES.includes(role))) throw new Error('--role must be primary or companion');
+  const available = CASES.filter(({ role = 'primary' }) => roles.includes(role));
+  const unmatched = only.find((text) => !available.some(({ name }) => name.includes(text)));
+  if (unmatched !== undefined) throw new Error(`no case has "${unmatched}" in its name; check --list and --role`);
+  const cases = available.filter(({ name }) => only.some((text) => name.includes(text)));
   if (help || list) {
     console.log(help ? USAGE : cases.map(({ name }) => name).join('\n'));
     return 0;

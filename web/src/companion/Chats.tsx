@@ -63,6 +63,8 @@ function summary({ outcome, chats, failure }: Inbox) {
       return `You skipped ${chats.length > 0 ? 'the rest of ' : ''}the history.`;
     case 'not-offered':
       return 'The device that approved this link sent no history.';
+    case 'joined':
+      return 'This browser logged in without a phone, so it has no history.';
     case 'expired':
       return `The history did not arrive in time. ${STAY_LINKED}`;
     default:

@@ -37,7 +37,7 @@ export function Home({ kindred, state, session }: { kindred: Kindred; state: Sta
             <p>
               <small>Signed in as</small>{' '}
               <strong>
-                <Name>{session.account}</Name>
+                <Name>{session.accountName ?? session.account}</Name>
               </strong>
             </p>
             <Button onClick={() => setLeaving(true)}>Sign out</Button>

@@ -9,6 +9,7 @@ import { Button } from '../ui/actions';
 import { Dialog, Field, NAME_BYTES_MAX } from '../ui/forms';
 import { Heading } from '../ui/Heading';
 import { Name } from '../ui/text';
+import { LoginDialog } from './LoginDialog';
 import { OpenPhone } from './OpenPhone';
 import { QrText } from './QrText';
 import { Steps } from './Steps';
@@ -20,6 +21,7 @@ const TEXTS = { qrText: '' };
 export function Pairing({ kindred, state: { pairing, failure } }: PageProps) {
   const [name, setName] = useState(savedName('companion'));
   const [isRenaming, setRenaming] = useState(false);
+  const [isLoggingIn, setLoggingIn] = useState(false);
   const { ticket, qr, method, step = 'opening' } = pairing ?? {};
   const needsInstructions = pairing ? STEPS[step] === 'Scan' : !failure;
   useEffect(() => {
@@ -47,11 +49,21 @@ export function Pairing({ kindred, state: { pairing, failure } }: PageProps) {
               Rename
             </Button>
           </p>
+          <p class="muted">
+            No phone at hand?{' '}
+            <Button kind="quiet" onClick={() => setLoggingIn(true)}>
+              Log in instead
+            </Button>
+          </p>
         </div>
-        <kindred-link client={kindred} texts={TEXTS} device-name={name}>
-          {qr && <QrText text={qr} />}
-        </kindred-link>
+        {/* A login cancels the pairing. If it fails, a new element starts the next. */}
+        {!isLoggingIn && (
+          <kindred-link client={kindred} texts={TEXTS} device-name={name}>
+            {qr && <QrText text={qr} />}
+          </kindred-link>
+        )}
       </section>
+      {isLoggingIn && <LoginDialog kindred={kindred} onClose={() => setLoggingIn(false)} />}
       {isRenaming && <RenameDialog onRename={setName} onClose={() => setRenaming(false)} />}
     </>
   );

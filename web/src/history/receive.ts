@@ -17,8 +17,8 @@ export interface Inbox {
   stall?: Stall;
   /** Why the last try failed, while it is being retried. */
   error?: string;
-  /** A state in which the handoff ended, or `not-offered` if the approving device agreed on no key. */
-  outcome?: HandoffStatus['state'] | 'not-offered';
+  /** How the handoff ended, `not-offered` if the approver agreed on no key, or `joined` if there was no approver. */
+  outcome?: HandoffStatus['state'] | 'not-offered' | 'joined';
   failure?: string;
 }
 
@@ -40,7 +40,7 @@ export async function receiveHistory(kindred: Kindred, signal: AbortSignal): Pro
   const inbox = await storedInbox.get();
   if (!session || (inbox?.session === session.id && inbox.outcome)) return;
   const key = await historyKey(session);
-  if (!key) return updateInbox(session.id, () => ({ outcome: 'not-offered' }));
+  if (!key) return updateInbox(session.id, () => ({ outcome: session.joined ? 'joined' : 'not-offered' }));
 
   const report = (change: Partial<Inbox>) => {
     if (!signal.aborted) void updateInbox(session.id, () => change);

@@ -68,7 +68,12 @@ export function Home({ kindred, state, session }: { kindred: Kindred; state: Sta
       ) : (
         <>
           <NewDevices kindred={kindred} state={state} />
-          <Scanner kindred={kindred} account={session.account} waiting={state.linkRequest} onScanned={setScan} />
+          <Scanner
+            kindred={kindred}
+            account={session.accountName ?? session.account}
+            waiting={state.linkRequest}
+            onScanned={setScan}
+          />
           <Devices
             devices={state.devices}
             action={unlinkButton}

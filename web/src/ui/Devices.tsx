@@ -13,6 +13,12 @@ export function hasPrimary(devices: readonly Device[]): boolean {
   return devices.some(({ role }) => role === 'primary');
 }
 
+/** How the session began, as the words before its time. */
+export function beginning({ role, joined }: Device): string {
+  if (role === 'primary') return 'Primary since';
+  return joined ? 'Logged in' : 'Linked';
+}
+
 export function Devices({ devices, action, detail }: Props) {
   return (
     <section class="card stack" aria-labelledby="devices">
@@ -30,8 +36,13 @@ export function Devices({ devices, action, detail }: Props) {
               </strong>
               {device.current && <small class="current">This device</small>}
               <small>
-                {device.role === 'primary' ? 'Primary since' : 'Linked'} <Time at={device.linkedAt} />
+                {beginning(device)} <Time at={device.linkedAt} />
               </small>
+              {device.expiresAt && (
+                <small>
+                  Temporary, until <Time at={device.expiresAt} />
+                </small>
+              )}
               {detail?.(device)}
             </div>
             {action?.(device)}

@@ -5,6 +5,7 @@ import { useEffect, useState } from 'preact/hooks';
 import type { PageProps } from '../device';
 import { Stored } from '../stored';
 import { Button, ProblemNotice, useAction, type Problem } from './actions';
+import { beginning } from './Devices';
 import { Icon } from './Icon';
 import { displayName, Name, Time } from './text';
 
@@ -78,7 +79,7 @@ function Question({ device, onYes, onNo }: { device: Device; onYes: () => unknow
         <strong>Did you sign in on this new device?</strong>
         <Name>{device.name}</Name>
         <small>
-          Linked <Time at={device.linkedAt} />. “This wasn't me” unlinks it.
+          {beginning(device)} <Time at={device.linkedAt} />. “This wasn't me” unlinks it.
         </small>
       </div>
       <ProblemNotice problem={action.problem && forUser(action.problem)} />
@@ -104,6 +105,7 @@ function NextSteps({ device, isEnded, onClose }: { device: Device; isEnded: bool
             : 'will be unlinked when an outage is over, and may keep some access until then. Check the list later.'}
         </p>
         <ul>
+          {device.joined && <li>It used your login. Change your password now.</li>}
           <li>It may have linked more devices. Check the list, and if in doubt, sign out all others on your phone.</li>
           <li>It may have copied your chats. Change any password that they contain.</li>
           <li>Never approve a code or link that someone sends you.</li>

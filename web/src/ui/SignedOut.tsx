@@ -2,7 +2,7 @@ import type { EndReason, SignedOut as Details } from '@kindred/sdk';
 import { Button } from './actions';
 import { Heading } from './Heading';
 import { Emblem } from './Icon';
-import { Name, Time } from './text';
+import { Name, sentence, Time } from './text';
 
 const REASONS: Partial<Record<EndReason, string>> = {
   USER_UNLINKED_FROM_PRIMARY: 'This device was unlinked from your phone.',
@@ -18,20 +18,29 @@ const REASONS: Partial<Record<EndReason, string>> = {
 };
 
 export function SignedOut({ details, next, onNext }: { details: Details; next: string; onNext: () => void }) {
+  const why = details.expired ? 'This was a temporary session, and its time is up.' : REASONS[details.reason];
   return (
     <section class="card stack centered narrow">
       <Emblem name="exit" />
       <Heading>You were signed out</Heading>
       <dl class="facts">
         <dt>Why</dt>
-        <dd>{REASONS[details.reason] ?? <Name>{details.message}</Name>}</dd>
+        <dd>{why ?? <Name>{details.message}</Name>}</dd>
+        {details.appReason && (
+          <>
+            <dt>Reason</dt>
+            <dd>
+              <Name>{sentence(details.appReason.replaceAll('_', ' '))}</Name>
+            </dd>
+          </>
+        )}
         <dt>When</dt>
         <dd>{details.endedAt ? <Time at={details.endedAt} /> : 'No longer on record'}</dd>
         <dt>By</dt>
         <dd>{actor(details)}</dd>
         <dt>Account</dt>
         <dd>
-          <Name>{details.account}</Name>
+          <Name>{details.accountName ?? details.account}</Name>
         </dd>
       </dl>
       <Button kind="primary" onClick={onNext}>
@@ -49,6 +58,7 @@ function actor({ reason, by: { kind, name } }: Details) {
       if (name !== undefined) return <Name>{name}</Name>;
       return reason === 'PRIMARY_REPLACED' ? 'The new phone' : 'Another of your devices';
     case 'operator':
+      if (name?.startsWith('backend:')) return 'The app';
       return <>An operator {name && <Name>{name}</Name>}</>;
     default:
       return 'The service';

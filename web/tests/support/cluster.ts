@@ -9,6 +9,7 @@ import { createInterface } from 'node:readline';
 import { promisify } from 'node:util';
 import { expect, inject, onTestFinished } from 'vitest';
 import { eventually } from './eventually';
+import { NODE_ENVIRONMENT } from './setup';
 
 export const cluster = inject('cluster');
 
@@ -21,6 +22,19 @@ export async function ctl(...args: string[]) {
   const options = ['ctl', '--address', address, '--tls', cluster.tls, '--output', 'json'];
   const { stdout } = await promisify(execFile)(cluster.binary, [...options, ...args], { timeout: 60_000 });
   return JSON.parse(stdout);
+}
+
+/** Calls the backend API, as the app's server would. */
+export async function backend(call: string, body: object): Promise<void> {
+  const headers = { authorization: `Bearer ${cluster.backend.key}`, 'content-type': 'application/json' };
+  await eventually(async () => {
+    const reply = await fetch(`${cluster.backend.urls[0]}/v1/${call}`, {
+      method: 'POST',
+      headers,
+      body: JSON.stringify(body),
+    });
+    expect(reply.status, await reply.text()).toBe(200);
+  });
 }
 
 /** Rolls a policy out to everyone. `ctl('rollout', 'rollback')` undoes it. */
@@ -73,7 +87,7 @@ export function kill(node: Node): void {
 /** With `--lifeline`, the node exits when this process does. */
 export function start(node: Node): Node {
   const args = ['serve', '--config', join(node.dir, 'kindred.toml'), '--lifeline'];
-  const { pid } = spawn(cluster.binary, args, { stdio: ['pipe', 'ignore', 'ignore'] });
+  const { pid } = spawn(cluster.binary, args, { env: NODE_ENVIRONMENT, stdio: ['pipe', 'ignore', 'ignore'] });
   if (pid === undefined) throw new Error(`cannot start ${node.name}`);
   return Object.assign(node, { pid });
 }

@@ -5,7 +5,7 @@ import { LinkClient } from '@kindred/sdk/link';
 import { createElement, StrictMode, useEffect, useState } from 'react';
 import { createRoot } from 'react-dom/client';
 
-const opening = LinkClient.open({ url: location.origin, device: { name: 'React' } });
+const opening = LinkClient.open({ url: location.origin });
 
 function App() {
   const [client, setClient] = useState<LinkClient>();

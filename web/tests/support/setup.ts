@@ -9,6 +9,7 @@ import type { TestProject } from 'vitest/node';
 const START_TIMEOUT_MS = 120_000;
 /** Long enough to object on a busy machine, and short enough to wait for. */
 const RECOVERY_WAIT = '20s';
+export const NODE_ENVIRONMENT = { ...process.env, KINDRED_ACCOUNTS__JOIN: 'allowed' };
 
 export interface DevCluster {
   binary: string;
@@ -31,11 +32,11 @@ export default async function setup(project: TestProject) {
   return stop;
 }
 
-export async function startCluster(): Promise<{ cluster: DevCluster; stop: () => Promise<void> }> {
+export async function startCluster(...flags: string[]): Promise<{ cluster: DevCluster; stop: () => Promise<void> }> {
   const { KINDRED_BIN: binary = 'kindred', KINDRED_DEMO_ASSETS: assets } = process.env;
-  const args = ['dev', '--port', '0', '--output', 'json', '--recovery-wait', RECOVERY_WAIT];
+  const args = ['dev', '--port', '0', '--output', 'json', '--recovery-wait', RECOVERY_WAIT, ...flags];
   if (assets) args.push('--demo-assets', resolve(assets));
-  const dev = spawn(binary, args, { stdio: ['ignore', 'pipe', 'inherit'] });
+  const dev = spawn(binary, args, { env: NODE_ENVIRONMENT, stdio: ['ignore', 'pipe', 'inherit'] });
   await once(dev, 'spawn').catch((cause) => {
     throw new Error(`cannot run ${binary}: set KINDRED_BIN to the kindred binary`, { cause });
   });

@@ -5,6 +5,7 @@ use kindred_core::cluster::version::ClusterVersion;
 use kindred_wire::pb::account::v1 as account;
 use kindred_wire::pb::account::v1::account_client::AccountClient;
 use kindred_wire::pb::account::v1::lifecycle_client::LifecycleClient;
+use kindred_wire::pb::account::v1::logins_client::LoginsClient;
 use kindred_wire::pb::session::v1 as session;
 use kindred_wire::pb::session::v1::session_client::SessionClient;
 use kindred_wire::reason::Reason;
@@ -34,6 +35,14 @@ pub(super) struct AccountCalls<'a> {
 type Ended = Result<Vec<session::Tombstone>, Failure>;
 
 impl AccountCalls<'_> {
+    /// An older node would take the mark for a part of the reason. Refusing the call instead would keep a session live.
+    pub(super) fn with_reason_shown(mut self, is_shown: Option<bool>) -> Self {
+        if is_shown == Some(true) && self.cluster.shards.cluster_version() >= ClusterVersion::ACCOUNT_NAMES {
+            self.actor = self.actor.showing_reason();
+        }
+        self
+    }
+
     pub(super) async fn apply(&self, change: &Change) -> Ended {
         for _ in 0..ATTEMPTS_MAX {
             let result = match change {
@@ -83,6 +92,12 @@ impl AccountCalls<'_> {
         let (account, request_id) = self.ids();
         let request = self.actor.request(account::RejectRecoveryRequest { account, request_id, recovery });
         Ok(reply(LifecycleClient::new(self.cluster.channel()).reject_recovery(request).await)?.cancelled)
+    }
+
+    pub(super) async fn set_name(&self, name: String) -> Result<(), Failure> {
+        let (account, request_id) = self.ids();
+        let request = self.actor.request(account::SetNameRequest { account, request_id, name, ..Default::default() });
+        reply(LoginsClient::new(self.cluster.channel()).set_name(request).await).map(drop)
     }
 
     /// The fields that every change has: the account, and a new request id.

@@ -4,6 +4,7 @@ mod calls;
 
 use bytes::Bytes;
 use kindred_core::id::{SessionId, hex, unhex};
+use kindred_core::limits::ACCOUNT_NAME_BYTES_MAX;
 use kindred_wire::convert::{self, Invalid};
 use kindred_wire::pb::session::v1 as session;
 use kindred_wire::reason::{Reason, Retry};
@@ -22,12 +23,19 @@ use crate::pb;
 pub(crate) struct Accounts {
     cluster: Cluster,
     budgets: Mutex<ChangeBudgets>,
+    /// Separate, so that an app that is filling in its names can still sign a user out.
+    name_budgets: Mutex<ChangeBudgets>,
     listings: Semaphore,
 }
 
 impl Accounts {
     pub(crate) fn new(cluster: Cluster, limits: ChangeLimits) -> Self {
-        Self { cluster, budgets: Mutex::new(ChangeBudgets::new(limits)), listings: Semaphore::new(LISTINGS_MAX) }
+        Self {
+            cluster,
+            budgets: Mutex::new(ChangeBudgets::new(limits)),
+            name_budgets: Mutex::new(ChangeBudgets::new(limits)),
+            listings: Semaphore::new(LISTINGS_MAX),
+        }
     }
 
     pub(crate) async fn list_sessions(
@@ -44,6 +52,7 @@ impl Accounts {
             sessions: listed.sessions.into_iter().map(summary).collect(),
             recovery: listed.recovery.map(recovery_summary),
             generation: listed.generation,
+            name: listed.account_name,
         })
     }
 
@@ -54,7 +63,8 @@ impl Accounts {
     ) -> Result<pb::SignOutReply, Failure> {
         let change =
             Change::SignOut { session: hex_id(&request.session, "session")?, is_compromised: request.compromised() };
-        Ok(pb::SignOutReply { sessions: self.change(backend, request.account, &request.reason, change).await? })
+        let calls = self.charge(backend, request.account, &request.reason)?.with_reason_shown(request.show_reason);
+        Ok(pb::SignOutReply { sessions: self.change(backend, &calls, change).await? })
     }
 
     pub(crate) async fn sign_out_all(
@@ -63,7 +73,8 @@ impl Accounts {
         request: pb::SignOutAllRequest,
     ) -> Result<pb::SignOutAllReply, Failure> {
         let change = Change::SignOutAll { keeps_primary: request.keep_primary() };
-        Ok(pb::SignOutAllReply { sessions: self.change(backend, request.account, &request.reason, change).await? })
+        let calls = self.charge(backend, request.account, &request.reason)?.with_reason_shown(request.show_reason);
+        Ok(pb::SignOutAllReply { sessions: self.change(backend, &calls, change).await? })
     }
 
     pub(crate) async fn revoke_access(
@@ -71,7 +82,8 @@ impl Accounts {
         backend: &Backend,
         request: pb::RevokeAccessRequest,
     ) -> Result<pb::RevokeAccessReply, Failure> {
-        let sessions = self.change(backend, request.account, &request.reason, Change::RevokeAccess).await?;
+        let calls = self.charge(backend, request.account, &request.reason)?.with_reason_shown(request.show_reason);
+        let sessions = self.change(backend, &calls, Change::RevokeAccess).await?;
         Ok(pb::RevokeAccessReply { sessions })
     }
 
@@ -82,12 +94,14 @@ impl Accounts {
     ) -> Result<pb::CancelRecoveryReply, Failure> {
         let recovery = hex_id(&request.recovery, "recovery")?;
         let calls = self.charge(backend, request.account, &request.reason)?;
-        let cancelled = calls.reject_recovery(recovery).await.inspect_err(|failure| self.refund(backend, failure))?;
+        let cancelled =
+            calls.reject_recovery(recovery).await.inspect_err(|failure| refund(&self.budgets, backend, failure))?;
         Ok(pb::CancelRecoveryReply { cancelled })
     }
 
     pub(crate) async fn lock(&self, backend: &Backend, request: pb::LockRequest) -> Result<pb::LockReply, Failure> {
-        self.change(backend, request.account, &request.reason, Change::Lock).await.map(|_| pb::LockReply {})
+        let calls = self.charge(backend, request.account, &request.reason)?;
+        self.change(backend, &calls, Change::Lock).await.map(|_| pb::LockReply {})
     }
 
     pub(crate) async fn unlock(
@@ -95,7 +109,8 @@ impl Accounts {
         backend: &Backend,
         request: pb::UnlockRequest,
     ) -> Result<pb::UnlockReply, Failure> {
-        self.change(backend, request.account, &request.reason, Change::Unlock).await.map(|_| pb::UnlockReply {})
+        let calls = self.charge(backend, request.account, &request.reason)?;
+        self.change(backend, &calls, Change::Unlock).await.map(|_| pb::UnlockReply {})
     }
 
     pub(crate) async fn delete_account(
@@ -103,23 +118,35 @@ impl Accounts {
         backend: &Backend,
         request: pb::DeleteAccountRequest,
     ) -> Result<pb::DeleteAccountReply, Failure> {
-        let sessions = match self.change(backend, request.account, &request.reason, Change::Delete).await {
+        let calls = self.charge(backend, request.account, &request.reason)?;
+        let sessions = match self.change(backend, &calls, Change::Delete).await {
             Err(failure) if failure.metadata.contains_key(DELETED) => Vec::new(),
             result => result?,
         };
         Ok(pb::DeleteAccountReply { sessions })
     }
 
-    /// Makes a change within the backend's limits. Returns the ids of the sessions that it ended.
+    pub(crate) async fn set_name(
+        &self,
+        backend: &Backend,
+        request: pb::SetNameRequest,
+    ) -> Result<pb::SetNameReply, Failure> {
+        let account = account_id(request.account)?;
+        let name = display_name(request.name)?;
+        self.name_budgets.lock().charge(backend, self.cluster.env.clock.monotonic_ms())?;
+        let calls = AccountCalls { cluster: &self.cluster, actor: Actor::changing(backend, "set_name"), account };
+        calls.set_name(name).await.inspect_err(|failure| refund(&self.name_budgets, backend, failure))?;
+        Ok(pb::SetNameReply {})
+    }
+
+    /// Makes a change that has been charged for. Returns the ids of the sessions that it ended.
     async fn change(
         &self,
         backend: &Backend,
-        account: String,
-        reason: &str,
+        calls: &AccountCalls<'_>,
         change: Change,
     ) -> Result<Vec<String>, Failure> {
-        let calls = self.charge(backend, account, reason)?;
-        let ended = calls.apply(&change).await.inspect_err(|failure| self.refund(backend, failure))?;
+        let ended = calls.apply(&change).await.inspect_err(|failure| refund(&self.budgets, backend, failure))?;
         Ok(ended.into_iter().filter_map(|tombstone| tombstone.session).map(|record| hex(&record.session)).collect())
     }
 
@@ -129,12 +156,12 @@ impl Accounts {
         self.budgets.lock().charge(backend, self.cluster.env.clock.monotonic_ms())?;
         Ok(AccountCalls { cluster: &self.cluster, actor, account })
     }
+}
 
-    /// A refusal that the cluster caused costs the backend nothing (P7).
-    fn refund(&self, backend: &Backend, failure: &Failure) {
-        if failure.reason.retry() == Retry::After || failure.reason == Reason::IncidentFrozen {
-            self.budgets.lock().refund(backend);
-        }
+/// A refusal that the cluster caused costs the backend nothing (P7).
+fn refund(budgets: &Mutex<ChangeBudgets>, backend: &Backend, failure: &Failure) {
+    if failure.reason.retry() == Retry::After || failure.reason == Reason::IncidentFrozen {
+        budgets.lock().refund(backend);
     }
 }
 
@@ -149,6 +176,8 @@ fn summary(record: session::SessionRecord) -> pb::Session {
         app_version: device.app_version,
         linked_at_ms: record.linked_wall_ms,
         last_seen_at_ms: record.seen_wall_ms.max(record.linked_wall_ms),
+        joined: record.joined,
+        lifetime_ms: record.lifetime_ms,
     }
 }
 
@@ -168,6 +197,15 @@ fn recovery_summary(recovery: session::PendingRecovery) -> pb::Recovery {
 fn account_id(text: String) -> Result<Bytes, Failure> {
     convert::account_id(text.as_bytes(), "account")?;
     Ok(text.into())
+}
+
+fn display_name(text: String) -> Result<String, Failure> {
+    if kindred_core::account::name::is_valid(&text) {
+        return Ok(text);
+    }
+    let expected =
+        format!("at most {ACCOUNT_NAME_BYTES_MAX} bytes, without control characters or bidirectional overrides");
+    Err(Failure::from(Invalid("name")).expecting(expected))
 }
 
 /// Decodes the id of a session or a recovery, which have the same length.

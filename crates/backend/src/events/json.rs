@@ -3,6 +3,8 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use kindred_core::id::hex;
+use kindred_wire::caller::SHOWN_SUFFIX;
+use kindred_wire::convert::SESSION_EXPIRED;
 use kindred_wire::convert::events::type_name;
 use kindred_wire::pb::events::v1::event::Kind;
 use kindred_wire::pb::events::v1::{Event, EventActor, EventSession, GapReason, event_actor};
@@ -50,7 +52,8 @@ fn fields(kind: &Kind) -> Value {
         Kind::SessionEnded(it) => {
             let session = it.session.as_ref().map(session);
             let actor = it.actor.as_ref().map(actor);
-            json!({ "session": session, "reason": it.reason().as_str_name(), "actor": actor })
+            let reason = if it.expired { SESSION_EXPIRED } else { it.reason().as_str_name() };
+            json!({ "session": session, "reason": reason, "actor": actor })
         }
         Kind::PrimaryReplaced(primary) => json!({ "session": session(primary) }),
         Kind::RecoveryStarted(it) => json!({
@@ -87,6 +90,8 @@ fn session(session: &EventSession) -> Value {
     let mut fields = device(session.device.as_ref());
     fields["id"] = hex(&session.id).into();
     fields["role"] = role_name(session.role()).into();
+    fields["joined"] = session.joined.into();
+    fields["lifetime_ms"] = session.lifetime_ms.into();
     fields
 }
 
@@ -100,7 +105,9 @@ fn actor(actor: &EventActor) -> Value {
         Some(event_actor::Actor::Session(id)) => json!({ "type": "session", "id": hex(id) }),
         Some(event_actor::Actor::Operator(name)) => {
             match name.strip_prefix(ACTOR_PREFIX).and_then(|rest| rest.split_once(':')) {
-                Some((name, reason)) => json!({ "type": "backend", "name": name, "reason": reason }),
+                Some((name, reason)) => {
+                    json!({ "type": "backend", "name": name, "reason": reason.trim_end_matches(SHOWN_SUFFIX) })
+                }
                 None => json!({ "type": "operator", "name": name }),
             }
         }
@@ -149,6 +156,8 @@ mod tests {
         for (actor, expected) in [
             (Session(vec![0xab].into()), json!({ "type": "session", "id": "ab" })),
             (Operator("backend:app:left".into()), json!({ "type": "backend", "name": "app", "reason": "left" })),
+            (Operator("backend:app:left:shown".into()), json!({ "type": "backend", "name": "app", "reason": "left" })),
+            (Operator("backend:app:shown".into()), json!({ "type": "backend", "name": "app", "reason": "shown" })),
             (Operator("backend".into()), json!({ "type": "operator", "name": "backend" })),
         ] {
             let cancelled =

@@ -38,12 +38,13 @@ enum Call {
     Lock,
     Unlock,
     DeleteAccount,
+    SetName,
     WatchEvents,
     Follow,
 }
 
 /// Each call's path, and the name that it has in the protobuf file and in metrics.
-const CALLS: [(&str, &str, Call); 10] = [
+const CALLS: [(&str, &str, Call); 11] = [
     ("/v1/list-sessions", "ListSessions", Call::ListSessions),
     ("/v1/sign-out", "SignOut", Call::SignOut),
     ("/v1/sign-out-all", "SignOutAll", Call::SignOutAll),
@@ -52,6 +53,7 @@ const CALLS: [(&str, &str, Call); 10] = [
     ("/v1/lock", "Lock", Call::Lock),
     ("/v1/unlock", "Unlock", Call::Unlock),
     ("/v1/delete-account", "DeleteAccount", Call::DeleteAccount),
+    ("/v1/set-name", "SetName", Call::SetName),
     ("/v1/events", "WatchEvents", Call::WatchEvents),
     ("/v1/follow", "Follow", Call::Follow),
 ];
@@ -123,6 +125,7 @@ async fn run(
         Call::Lock => json!(accounts.lock(backend, decode(message, body)?).await?),
         Call::Unlock => json!(accounts.unlock(backend, decode(message, body)?).await?),
         Call::DeleteAccount => json!(accounts.delete_account(backend, decode(message, body)?).await?),
+        Call::SetName => json!(accounts.set_name(backend, decode(message, body)?).await?),
         Call::WatchEvents => {
             let replies = api.events.watch(backend, decode(message, body)?, closing).await?;
             // After a failure the client calls again with its last cursor, and that call reports the cause.

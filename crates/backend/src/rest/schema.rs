@@ -171,10 +171,10 @@ mod tests {
 
         #[test]
         fn a_request_round_trips_and_no_part_of_it_is_accepted(
-            (account, reason, keep_primary) in any::<(String, String, Option<bool>)>(),
+            (account, reason, keep_primary, show_reason) in any::<(String, String, Option<bool>, Option<bool>)>(),
             cut in any::<prop::sample::Index>(),
         ) {
-            let request = pb::SignOutAllRequest { account, reason, keep_primary };
+            let request = pb::SignOutAllRequest { account, reason, keep_primary, show_reason };
             let text = json!(request).to_string();
             prop_assert_eq!(sign_out_all(format!("\u{feff}{text}\r\n").as_bytes()), Ok(request));
             prop_assert!(sign_out_all(&text.as_bytes()[..cut.index(text.len())]).is_err());

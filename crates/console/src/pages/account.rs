@@ -5,11 +5,14 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use http::{StatusCode, Uri};
-use kindred_cli::records::{RECOVERY_ACTOR, describe_account_recovery, describe_moves, describe_suspension, role};
+use kindred_cli::records::{
+    EXPIRY_ACTOR, RECOVERY_ACTOR, describe_account_recovery, describe_moves, describe_suspension, expiry, lifetime,
+    role,
+};
 use kindred_cli::timeline::{Entry, Timeline, TimelineError, describe_audit_event};
 use kindred_client::Error;
 use kindred_core::id::{AccountId, SessionId, hex};
-use kindred_wire::convert::{end_reason_advice, raw};
+use kindred_wire::convert::{SESSION_EXPIRED, raw, tombstone_advice, tombstone_reason_name};
 use kindred_wire::pasted;
 use kindred_wire::pb::account::v1::GetAccountReply;
 use kindred_wire::pb::session::v1::why_signed_out_reply::Answer;
@@ -159,8 +162,17 @@ fn operator_cell(name: &str) -> Cell {
     }
 }
 
+fn linked_by(record: &pb::SessionRecord, names: &Names) -> Cell {
+    if record.joined {
+        Cell::text("a login").note("no device approved")
+    } else {
+        session_cell(&record.linked_by, names)
+    }
+}
+
 fn ended_by(tombstone: &pb::Tombstone, names: &Names) -> Cell {
     match &tombstone.actor {
+        _ if tombstone.expired => Cell::text(EXPIRY_ACTOR),
         Some(tombstone::Actor::ActorSession(id)) => session_cell(id, names),
         Some(tombstone::Actor::ActorOperator(name)) => operator_cell(name),
         None => Cell::text("no longer retained"),
@@ -168,8 +180,8 @@ fn ended_by(tombstone: &pb::Tombstone, names: &Names) -> Cell {
 }
 
 /// Why a session ended, in plain words.
-pub(super) fn explain(reason: EndReason) -> &'static str {
-    match reason {
+pub(super) fn explain(reason: &str) -> &'static str {
+    match EndReason::from_str_name(reason).unwrap_or_default() {
         EndReason::UserUnlinkedFromPrimary => "Unlinked from the primary device",
         EndReason::UserUnlinkedFromSibling => "Unlinked from another linked device",
         EndReason::SelfLogout => "Signed itself out",
@@ -180,12 +192,13 @@ pub(super) fn explain(reason: EndReason) -> &'static str {
         EndReason::AdminRevoked => "An operator or the app's backend ended the session",
         EndReason::AccountDeleted => "The account was deleted",
         EndReason::CredentialCompromised => "Its key was reported as compromised",
+        EndReason::Unspecified if reason == SESSION_EXPIRED => "It was signed in for a limited time, which ran out",
         EndReason::Unspecified => "A reason that this release does not know",
     }
 }
 
-fn reason_cell(reason: EndReason) -> Cell {
-    Cell::name(explain(reason)).note(reason.as_str_name())
+fn reason_cell(reason: &str) -> Cell {
+    Cell::name(explain(reason)).note(reason)
 }
 
 fn why_section(why: Result<pb::WhySignedOutReply, Error>, names: &Names) -> Section {
@@ -205,9 +218,9 @@ fn why_section(why: Result<pb::WhySignedOutReply, Error>, names: &Names) -> Sect
                 .with("Device", device(ended.session.as_ref().and_then(|record| record.device.as_ref())))
                 .with("Signed out", Cell::time(ended.wall_ms))
                 .with("By", ended_by(&ended, names))
-                .with("Reason", Cell::code(ended.reason().as_str_name()))
+                .with("Reason", Cell::code(tombstone_reason_name(&ended)))
                 .with("Command", Cell::id(&ended.command).note(format!("log index {}", ended.log_index)));
-            let notice = Notice::new(Tone::Neutral, explain(ended.reason()), &advice);
+            let notice = Notice::new(Tone::Neutral, explain(tombstone_reason_name(&ended)), &advice);
             section.badge(Tone::Bad, "signed out").with(notice).with(facts)
         }
         Some(Answer::Active(_)) => {
@@ -236,8 +249,12 @@ fn summary(account: &AccountId, reply: &GetAccountReply) -> Section {
     for suspension in &reply.suspensions {
         section = section.with(Notice::new(Tone::Warning, "Suspension", &sentence(&describe_suspension(suspension))));
     }
+    let mut facts = Facts::default();
+    if !reply.account_name.is_empty() {
+        facts = facts.with("Name", Cell::text(&reply.account_name));
+    }
     section.with(
-        Facts::default()
+        facts
             .with("Home region", Cell::text(&reply.home_region))
             .with("Companions", Cell::text(format!("{} of {}", reply.companions, reply.companion_limit)))
             .with("Set version", Cell::number(reply.set_version).note(format!("auth epoch {}", reply.auth_epoch)))
@@ -252,8 +269,8 @@ fn sessions(listed: &pb::ListSessionsReply, names: &Names) -> Table {
         [
             device(record.device.as_ref()),
             Cell::badge(Tone::Neutral, role(record)).note(flags.join(", ")),
-            Cell::time(record.linked_wall_ms),
-            session_cell(&record.linked_by, names),
+            Cell::time(record.linked_wall_ms).note(expiry(record).map(|at| format!("until {at}")).unwrap_or_default()),
+            linked_by(record, names),
             Cell::time(record.seen_wall_ms),
             Cell::id(&record.session),
         ]
@@ -267,10 +284,10 @@ fn push_history(page: &mut Page, timeline: &Timeline, names: &Names) {
         let record = ended.session.clone().unwrap_or_default();
         [
             device(record.device.as_ref()),
-            reason_cell(ended.reason()),
+            reason_cell(tombstone_reason_name(ended)),
             ended_by(ended, names),
             Cell::time(ended.wall_ms),
-            Cell::text(sentence(end_reason_advice(ended.reason()))).note(format!("session {}", hex(&record.session))),
+            Cell::text(sentence(tombstone_advice(ended))).note(format!("session {}", hex(&record.session))),
         ]
     };
     let sign_outs = timeline.changes.iter().rev().flat_map(|change| &change.ended).map(sign_out);
@@ -290,15 +307,18 @@ fn push_history(page: &mut Page, timeline: &Timeline, names: &Names) {
 fn timeline_row(entry: Entry<'_>, names: &Names) -> [Cell; 5] {
     let (wall_ms, event, session, by, version) = match entry {
         Entry::Added(change, record) => {
+            let limit = lifetime(record.lifetime_ms).map(|text| format!("for {text}, ")).unwrap_or_default();
+            let terms = format!("{limit}under policy v{}", record.policy_version);
             let event = match record.linked_by.is_empty() {
+                _ if record.joined => Cell::badge(Tone::Good, "joined").note(terms),
                 true => Cell::badge(Tone::Good, "became primary"),
-                false => Cell::badge(Tone::Good, "linked").note(format!("under policy v{}", record.policy_version)),
+                false => Cell::badge(Tone::Good, "linked").note(terms),
             };
-            let by = session_cell(&record.linked_by, names);
+            let by = linked_by(record, names);
             (change.wall_ms, event, record.session.clone(), by, Some(change.version))
         }
         Entry::Ended(change, ended) => {
-            let event = Cell::badge(Tone::Bad, "signed out").note(explain(ended.reason()));
+            let event = Cell::badge(Tone::Bad, "signed out").note(explain(tombstone_reason_name(ended)));
             let session = ended.session.clone().unwrap_or_default().session;
             (change.wall_ms, event, session, ended_by(ended, names), Some(change.version))
         }

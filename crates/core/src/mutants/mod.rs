@@ -7,7 +7,9 @@
 
 mod cluster;
 mod handoffs;
+mod joins;
 mod lifecycle;
+mod lifetimes;
 mod links;
 mod migrations;
 mod permissions;
@@ -18,7 +20,9 @@ use std::sync::OnceLock;
 
 pub(crate) use cluster::*;
 pub(crate) use handoffs::*;
+pub(crate) use joins::*;
 pub(crate) use lifecycle::*;
+pub(crate) use lifetimes::*;
 pub(crate) use links::*;
 pub(crate) use migrations::*;
 pub(crate) use permissions::*;
@@ -119,6 +123,16 @@ pub const ALL: &[&str] = &[
     "account-recovery-ignores-objection",
     "policy-limit-evicts",
     "rollback-keeps-candidate",
+    "join-evicts-oldest",
+    "join-skips-quarantine",
+    "join-skips-approval",
+    "old-login-rejoins",
+    "ended-key-rejoins",
+    "session-expires-early",
+    "session-never-expires",
+    "moved-session-never-expires",
+    "session-outlives-approver",
+    "code-changes-account",
     // store
     "tombstone-key-truncated",
     "suspended-read-as-ended",

@@ -60,3 +60,8 @@ pub(crate) fn rollback_keeps_candidate<'a>(linking: &'a Linking, rollout: Option
         rollout
     }
 }
+
+/// A second account that types a code without an account takes the ticket from the first.
+pub(crate) fn code_changes_account() -> bool {
+    mutants::is("code-changes-account")
+}

@@ -39,7 +39,9 @@ pub struct IdentityProvider {
     pub jwks: JwksSource,
     /// The top-level claim whose value is the account id.
     pub account_claim: String,
-    /// How long after its `iat` and its `auth_time` a JWT can start a recovery.
+    /// The top-level claim whose value is the owner's display name.
+    pub name_claim: Option<String>,
+    /// How long after its `iat` and its `auth_time` a JWT can start a recovery, or join an account.
     pub account_recovery_max_age: Duration,
 }
 
@@ -47,19 +49,24 @@ pub struct IdentityProvider {
 pub(crate) enum Purpose {
     Register,
     Recover,
+    Join,
 }
 
 /// Which account a caller may claim.
 pub(crate) enum Owner {
     Any,
-    /// The account, and a lower bound on the login's age in ms if the JWT gives one.
-    Of(AccountId, Option<u64>),
+    Of {
+        account: AccountId,
+        /// A lower bound, if the JWT gives one.
+        login_age_ms: Option<u64>,
+        name: Option<String>,
+    },
 }
 
 impl Owner {
     pub(crate) fn require(&self, account: &[u8]) -> Result<(), Status> {
         match self {
-            Self::Of(own, _) if own.as_bytes() != account => {
+            Self::Of { account: own, .. } if own.as_bytes() != account => {
                 let [own, named] = [own.as_bytes(), account].map(|id| quoted(&String::from_utf8_lossy(id).into()));
                 Err(not_allowed(
                     GatewayRefusal::Login,
@@ -76,15 +83,15 @@ impl Owner {
 
 pub(crate) enum Owners {
     Verified(Box<IdentityProvider>, Arc<KeyCache>),
-    Open { allows_account_recovery: bool },
+    Open { allows_existing_accounts: bool },
 }
 
 impl Owners {
     pub(crate) fn new(ownership: &Ownership) -> Result<Self, Error> {
         Ok(match ownership {
             Ownership::Verified(provider) => Self::Verified(Box::new(provider.clone()), KeyCache::new(&provider.jwks)?),
-            Ownership::OpenRegistration => Self::Open { allows_account_recovery: false },
-            Ownership::Development => Self::Open { allows_account_recovery: true },
+            Ownership::OpenRegistration => Self::Open { allows_existing_accounts: false },
+            Ownership::Development => Self::Open { allows_existing_accounts: true },
         })
     }
 
@@ -97,10 +104,14 @@ impl Owners {
 
     pub(crate) async fn authenticate(&self, headers: &HeaderMap, purpose: Purpose, env: &Env) -> Result<Owner, Status> {
         match self {
-            Self::Open { allows_account_recovery: false } if purpose == Purpose::Recover => Err(not_allowed(
+            Self::Open { allows_existing_accounts: false } if purpose == Purpose::Recover => Err(not_allowed(
                 GatewayRefusal::Method,
                 "account recovery needs an identity provider, and this gateway has none; \
                      ask the operator to replace the primary",
+            )),
+            Self::Open { allows_existing_accounts: false } if purpose == Purpose::Join => Err(not_allowed(
+                GatewayRefusal::Method,
+                "joining needs an identity provider, and this gateway has none; link the device with a code instead",
             )),
             Self::Open { .. } => Ok(Owner::Any),
             Self::Verified(provider, keys) => {
@@ -109,10 +120,11 @@ impl Owners {
                 let bearer = bearer.ok_or_else(|| invalid("is missing; send it as `Authorization: Bearer`"))?;
                 let claims = provider.verify(bearer.token, keys, env).await?;
                 let now_ms = env.clock.wall_ms();
-                Ok(Owner::Of(
-                    provider.account(&claims, purpose, now_ms as f64 / 1_000.0)?,
-                    login_age_ms(&claims, now_ms),
-                ))
+                Ok(Owner::Of {
+                    account: provider.account(&claims, purpose, now_ms as f64 / 1_000.0)?,
+                    login_age_ms: login_age_ms(&claims, now_ms),
+                    name: provider.name(&claims),
+                })
             }
         }
     }
@@ -168,33 +180,47 @@ impl IdentityProvider {
         jsonwebtoken::decode::<Value>(jwt, key, &validation).map(|data| data.claims).map_err(|error| error.into_kind())
     }
 
+    /// Users often choose their own name, so one that the cluster would refuse must not fail their login.
+    fn name(&self, claims: &Value) -> Option<String> {
+        let name = claims[self.name_claim.as_ref()?].as_str()?.trim();
+        (!name.is_empty() && kindred_core::account::name::is_valid(name)).then(|| name.to_owned())
+    }
+
+    fn require_recent(&self, claims: &Value, action: &str, now_s: f64) -> Result<(), Status> {
+        let recent = -f64::from(CLOCK_AHEAD_MAX_S)..=self.account_recovery_max_age.as_secs_f64();
+        let is_recent = |name: &str| claims[name].as_f64().is_some_and(|at_s| recent.contains(&(now_s - at_s)));
+        let max_s = self.account_recovery_max_age.as_secs();
+        // Signing in again would not help with these two.
+        let issued_s =
+            claims["iat"].as_f64().ok_or_else(|| invalid(&format!("has no `iat` claim, which {action} needs")))?;
+        if issued_s - now_s > f64::from(CLOCK_AHEAD_MAX_S) {
+            return Err(from_the_future(&offset(claims, "iat", now_s)));
+        }
+        if !is_recent("iat") {
+            return Err(challenge(&format!(
+                "was not issued (`iat`) in the last {max_s} s, as {action} requires; sign in again ({})",
+                offset(claims, "iat", now_s)
+            )));
+        }
+        // A refreshed token is new, but its login is not.
+        if !claims["auth_time"].is_null() && !is_recent("auth_time") {
+            return Err(challenge(&format!(
+                "comes from a login (`auth_time`) that is older than {max_s} s; sign in again with `max_age=0` ({})",
+                offset(claims, "auth_time", now_s)
+            )));
+        }
+        Ok(())
+    }
+
     /// Returns the account that verified claims name, if they are recent enough for `purpose`.
     fn account(&self, claims: &Value, purpose: Purpose, now_s: f64) -> Result<AccountId, Status> {
         if claims["exp"].as_f64().is_none_or(|expires_s| expires_s <= now_s) {
             return Err(expired(&offset(claims, "exp", now_s)));
         }
-        let recent = -f64::from(CLOCK_AHEAD_MAX_S)..=self.account_recovery_max_age.as_secs_f64();
-        let is_recent = |name: &str| claims[name].as_f64().is_some_and(|at_s| recent.contains(&(now_s - at_s)));
-        let max_s = self.account_recovery_max_age.as_secs();
-        // Signing in again would not help with these two.
-        if purpose == Purpose::Recover {
-            let issued_s = claims["iat"].as_f64().ok_or_else(|| invalid("has no `iat` claim, which recovery needs"))?;
-            if issued_s - now_s > f64::from(CLOCK_AHEAD_MAX_S) {
-                return Err(from_the_future(&offset(claims, "iat", now_s)));
-            }
-        }
-        if purpose == Purpose::Recover && !is_recent("iat") {
-            return Err(challenge(&format!(
-                "was not issued (`iat`) in the last {max_s} s, as recovery requires; sign in again ({})",
-                offset(claims, "iat", now_s)
-            )));
-        }
-        // A refreshed token is new, but its login is not.
-        if purpose == Purpose::Recover && !claims["auth_time"].is_null() && !is_recent("auth_time") {
-            return Err(challenge(&format!(
-                "comes from a login (`auth_time`) that is older than {max_s} s; sign in again with `max_age=0` ({})",
-                offset(claims, "auth_time", now_s)
-            )));
+        match purpose {
+            Purpose::Register => {}
+            Purpose::Recover => self.require_recent(claims, "recovery", now_s)?,
+            Purpose::Join => self.require_recent(claims, "joining", now_s)?,
         }
         let account = match &claims[&self.account_claim] {
             Value::String(text) => AccountId::new(text.as_bytes()),
@@ -284,19 +310,35 @@ mod tests {
         assert_eq!(Refused::of(&status).unwrap().to_string(), "GATEWAY_LOGIN_AUDIENCE");
     }
 
-    #[test]
-    fn only_an_old_jwt_is_told_to_sign_in_again() {
-        let provider = IdentityProvider {
+    fn provider() -> IdentityProvider {
+        IdentityProvider {
             issuer: String::new(),
             audience: String::new(),
             jwks: JwksSource::parse("keys.json", |path| std::fs::read_to_string(path)).unwrap(),
             account_claim: "sub".to_owned(),
+            name_claim: Some("name".to_owned()),
             account_recovery_max_age: Duration::from_secs(300),
-        };
+        }
+    }
+
+    #[test]
+    fn an_unusable_name_is_dropped() {
+        let claims = json!({ "name": " Zoë <b>\n" });
+        assert_eq!(provider().name(&claims).as_deref(), Some("Zoë <b>"));
+        assert_eq!(IdentityProvider { name_claim: None, ..provider() }.name(&claims), None);
+        for name in [Value::Null, json!(7), json!(" "), json!("a\nb"), json!("a\u{202e}"), json!("é".repeat(129))] {
+            assert_eq!(provider().name(&json!({ "name": name })), None, "{name}");
+        }
+    }
+
+    #[test]
+    fn only_an_old_jwt_is_told_to_sign_in_again() {
         for (issued, advice) in [(json!(1), "sign in again"), (json!(1_500), "clocks"), (Value::Null, "no `iat`")] {
             let claims = json!({ "sub": "ann", "exp": 2_000, "iat": issued });
-            let status = provider.account(&claims, Purpose::Recover, 1_000.0).err().unwrap();
-            assert!(status.message().contains(advice), "{}", status.message());
+            for purpose in [Purpose::Recover, Purpose::Join] {
+                let status = provider().account(&claims, purpose, 1_000.0).err().unwrap();
+                assert!(status.message().contains(advice), "{}", status.message());
+            }
         }
     }
 }

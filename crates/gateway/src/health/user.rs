@@ -69,7 +69,7 @@ pub(crate) fn step_of(path: &str) -> Option<Step> {
     let method = methods::find(&path[path.rfind("/kindred.")?..], &[])?;
     Some(match method.name().split_once('/')? {
         ("Status" | "Keys", _) => return None,
-        ("AccountRecovery", _) | (_, "Register") => Step::SignIn,
+        ("AccountRecovery", _) | (_, "Register" | "Join") => Step::SignIn,
         (_, "ScanTicket") => Step::Scan,
         (_, "ApproveTicket" | "DenyTicket") => Step::Approve,
         ("Pairing" | "Nonces", _) | (_, "GetCluster") => Step::Open,
@@ -81,6 +81,11 @@ pub(crate) fn step_of(path: &str) -> Option<Step> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_refused_join_is_a_loss_at_signing_in() {
+        assert_eq!(step_of("/kindred.account.v1.Logins/Join"), Some(Step::SignIn));
+    }
 
     #[test]
     fn the_preflight_of_the_probe_is_no_user() {

@@ -110,7 +110,9 @@ mod tests {
         let allowed = ["Account", "/kindred.session.v1.Session/Unlink", "Pairing/*"].map(|text| text.parse().unwrap());
         let names: Vec<_> = METHODS.iter().filter_map(|method| find(method.path, &allowed)).map(Method::name).collect();
         assert!(names.contains(&"Session/Unlink") && names.len() == 6 + 1 + 6, "{names:?}");
-        for text in ["", "*", "Admin", "Account/Lock", "Session/Un", "Status/GetHealth", "Linking", "kindred"] {
+        for text in
+            ["", "*", "Admin", "Account/Lock", "Logins/SetName", "Session/Un", "Status/GetHealth", "Linking", "kindred"]
+        {
             assert!(text.parse::<MethodPattern>().is_err(), "{text}");
         }
     }

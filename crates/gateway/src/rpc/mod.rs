@@ -132,6 +132,7 @@ impl Call {
             Access::Proof | Access::ScanTicket => self.signed(message).await,
             Access::OpenTicket => self.open_ticket(message).await,
             Access::GetNonce => self.get_nonce(message).await,
+            Access::Join => self.join(message).await,
             Access::Register => self.register(message).await,
             Access::StartRecovery => self.start_recovery(message).await,
             Access::Unlink => self.unlink(message).await,

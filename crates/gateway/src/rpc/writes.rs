@@ -4,10 +4,11 @@ use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use kindred_core::id::SessionId;
 use kindred_health::steps::GatewayRefusal;
-use kindred_wire::caller::LOGIN_AGE_METADATA;
-use kindred_wire::pb::account::v1::{RegisterRequest, StartRecoveryRequest};
+use kindred_wire::caller::{ACCOUNT_NAME_METADATA, LOGIN_AGE_METADATA};
+use kindred_wire::pb::account::v1::{JoinRequest, RegisterRequest, StartRecoveryRequest};
 use kindred_wire::pb::session::v1::{DeviceProof, GetNonceReply, GetNonceRequest, UnlinkReply, UnlinkRequest};
 use prost::Message as _;
+use tonic::metadata::MetadataValue;
 use tonic::{Response, Status};
 
 use super::{Call, CallResult, decode, encode, map_replies, not_allowed, redacted};
@@ -77,11 +78,22 @@ impl Call {
         self.forward_for(&owner, encode(&decode::<StartRecoveryRequest>(&message)?)).await
     }
 
-    /// Tells the cluster the age of the owner's login, which it may have revoked since.
+    pub(super) async fn join(&self, message: Bytes) -> CallResult {
+        let owner = self.state.owners.authenticate(&self.headers, Purpose::Join, &self.state.env).await?;
+        owner.require(&require_proof(&message)?.account)?;
+        // A join can create the account, and a device must not choose where that is stored.
+        let request = JoinRequest { home_region: self.state.config.home_region.clone(), ..decode(&message)? };
+        self.forward_for(&owner, encode(&request)).await
+    }
+
+    /// Tells the cluster the owner's name, and the age of their login, which it may have revoked since.
     async fn forward_for(&self, owner: &Owner, message: Bytes) -> CallResult {
         let mut metadata = self.metadata()?;
-        if let Owner::Of(_, Some(login_age_ms)) = *owner {
-            metadata.insert(LOGIN_AGE_METADATA, login_age_ms.into());
+        if let Owner::Of { login_age_ms: Some(age_ms), .. } = *owner {
+            metadata.insert(LOGIN_AGE_METADATA, age_ms.into());
+        }
+        if let Owner::Of { name: Some(name), .. } = owner {
+            metadata.insert_bin(ACCOUNT_NAME_METADATA, MetadataValue::from_bytes(name.as_bytes()));
         }
         self.state.cluster.call(self.method, message, metadata).await
     }

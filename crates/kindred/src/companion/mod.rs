@@ -13,9 +13,9 @@ use kindred_cli::connect::{self, ClusterArgs, RpcContext as _, refusal_error};
 use kindred_cli::keys::{KeyFile, account_id};
 use kindred_cli::output::{self, Exit, Output, fields};
 use kindred_cli::process::signals::{self, Hangup, unless_interrupted};
-use kindred_cli::records::{describe_tombstone, session_device, session_json};
+use kindred_cli::records::{describe_tombstone, expiry, session_device, session_json};
 use kindred_client::watch::TicketWatch;
-use kindred_client::{Client, ClientLabels, Device, RetryPolicy, request_id};
+use kindred_client::{Client, ClientLabels, Device, JoinOptions, RetryPolicy, request_id};
 use kindred_core::code::MatchNumber;
 use kindred_core::id::{AccountId, KeyType, SessionId, TicketId, hex, unhex};
 use kindred_core::model::Requester;
@@ -25,10 +25,12 @@ use kindred_wire::pb::pairing::v1::cancel_ticket_reply::Outcome;
 use kindred_wire::pb::pairing::v1::watch_ticket_reply::Event;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
 use kindred_wire::pb::session::v1::{SessionRecord, ValidateRequest};
+use kindred_wire::reason::Reason;
 use serde_json::json;
 use tokio::time::Instant;
 
 use self::screen::Screen;
+use crate::session::lifetime::SessionLifetime;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -46,12 +48,19 @@ pub struct Args {
     /// Approximate location shown to the account owner.
     #[arg(long, default_value = "")]
     location: String,
-    /// Show a code to type on the phone instead of a QR code. Requires --account.
-    #[arg(long, requires = "account")]
+    /// Show a code to type on the phone instead of a QR code.
+    #[arg(long)]
     code: bool,
-    /// Account to link to with --code: text, or hex with a 0x prefix.
+    /// Account to link to with --code: text, or hex with a 0x prefix. Defaults to the first to type the code.
     #[arg(long, value_name = "ID", requires = "code")]
     account: Option<String>,
+    /// Join this account as its owner's login would, if the nodes' accounts.join allows it.
+    ///
+    /// If a device of the account must approve, it shows a code to type there.
+    #[arg(long, value_name = "ID", conflicts_with_all = ["code", "account"])]
+    join: Option<String>,
+    #[command(flatten)]
+    lifetime: SessionLifetime,
     /// Output format.
     #[arg(long, value_enum, default_value_t)]
     output: Output,
@@ -64,7 +73,8 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     let retry_policy = RetryPolicy { attempts: 60, ..RetryPolicy::default() };
 
     let account = args.account.as_deref().map(account_id).transpose().context("--account").map_err(Exit::usage)?;
-    let client = args.nodes.client()?.with_labels(ClientLabels::default());
+    let join = args.join.as_deref().map(account_id).transpose().context("--join").map_err(Exit::usage)?;
+    let client = args.lifetime.apply(args.nodes.client()?.with_labels(ClientLabels::default()));
     let mut file = KeyFile::open_or_create_as(&args.keys, args.key_type)?;
     let device = unless_interrupted(connect::device(&client, &mut file)).await.ok_or_else(cancelled)??;
     let mut companion = Companion { client: client.with_retry_policy(retry_policy), file, device, output: args.output };
@@ -72,7 +82,11 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         return Ok(());
     }
     let info = connect::device_info("cli", args.name.as_deref(), &args.keys);
-    companion.link(Requester { device: info, location: args.location }, account).await
+    let requester = Requester { device: info, location: args.location };
+    match join {
+        Some(account) => companion.join(requester, account).await,
+        None => companion.link(requester, if args.code { Offer::Code(account) } else { Offer::Qr }).await,
+    }
 }
 
 fn cancelled() -> anyhow::Error {
@@ -83,6 +97,12 @@ fn cancelled() -> anyhow::Error {
 fn previous_link(refusal: &kindred_wire::pb::error::v1::Refusal) -> Option<(Vec<u8>, Vec<u8>)> {
     let field = |key: &str| unhex(refusal.metadata.get(key)?);
     field("account").zip(field("session"))
+}
+
+/// What the device shows to the approver.
+enum Offer {
+    Qr,
+    Code(Option<AccountId>),
 }
 
 struct Companion {
@@ -136,13 +156,31 @@ impl Companion {
         }
     }
 
-    /// Pairs by typed code if `account` is given, otherwise by QR code.
-    async fn link(&mut self, requester: Requester, account: Option<AccountId>) -> anyhow::Result<()> {
+    async fn join(&mut self, requester: Requester, account: AccountId) -> anyhow::Result<()> {
+        let options = JoinOptions::default();
+        let request = request_id(&kindred_client::env::real());
+        let join = self.client.join(&self.device, &account, &requester.device, &options, request);
+        let interrupted = || Exit::failed("interrupted; the device may have joined, so run the command again");
+        let session = match unless_interrupted(join).await.ok_or_else(interrupted)? {
+            Err(error) if error.reason() == Some(Reason::StepUpRequired) => {
+                return self.link(requester, Offer::Code(Some(account))).await;
+            }
+            Err(error) if error.reason() == Some(Reason::SignedOut) => {
+                return Err(Exit::refused("join: a key whose session has ended cannot join; use a new --keys file"));
+            }
+            result => raw(result.rpc_context("join")?.session.as_bytes()),
+        };
+        self.finish_link(&pb::Linked { account: raw(account.as_bytes()), session, ..Default::default() }).await
+    }
+
+    async fn link(&mut self, requester: Requester, offer: Offer) -> anyhow::Result<()> {
         let env = kindred_client::env::real();
         let open = async {
-            match &account {
-                Some(account) => self.client.open_code(&self.device, &requester, account, request_id(&env)).await,
-                None => self.client.open(&self.device, &requester, request_id(&env)).await,
+            let request = request_id(&env);
+            match &offer {
+                Offer::Code(Some(account)) => self.client.open_code(&self.device, &requester, account, request).await,
+                Offer::Code(None) => self.client.open_code_without_account(&self.device, &requester, request).await,
+                Offer::Qr => self.client.open(&self.device, &requester, request).await,
             }
         };
         // A ticket whose code was never shown cannot be approved, so it may be left to expire.
@@ -151,7 +189,7 @@ impl Companion {
             .ok_or_else(|| Exit::failed("open a ticket: the reply has no ticket id"))?;
         let mut watch = self.client.watch_ticket_as(&self.device, &ticket, request_id(&env)).after_open();
         let number = MatchNumber::of(&self.device.key(), &ticket);
-        let mut display = PairingDisplay::new(self.output, number, account.is_some());
+        let mut display = PairingDisplay::new(self.output, number, matches!(offer, Offer::Code(_)));
         let ended = unless_interrupted(follow(&mut watch, &mut display)).await.transpose()?;
         display.clear();
         match ended {
@@ -206,6 +244,7 @@ impl Companion {
             ("since", output::timestamp(session.linked_wall_ms)),
             ("keys", self.file.path().display().to_string()),
         ];
+        rows.extend(expiry(session).map(|time| ("expires", time)));
         if let Some(receipt) = receipt {
             let kept = receipt.sessions_before.iter().filter(|id| receipt.sessions_after.contains(id)).count();
             let replaced = receipt.sessions_before.len() - kept;
@@ -229,7 +268,7 @@ async fn follow(watch: &mut TicketWatch, display: &mut PairingDisplay) -> anyhow
             }
         };
         // A watch that was cut off for minutes finds that its ticket has been removed.
-        if reply.as_ref().is_err_and(|error| error.reason() == Some(kindred_wire::reason::Reason::TicketNotFound)) {
+        if reply.as_ref().is_err_and(|error| error.reason() == Some(Reason::TicketNotFound)) {
             return Err(Exit::refused("not linked: TICKET_NOT_FOUND: the ticket has expired; run the command again"));
         }
         let reply = reply.rpc_context("watch the ticket")?;

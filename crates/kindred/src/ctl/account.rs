@@ -9,7 +9,7 @@ use kindred_cli::keys::{account_id, session_id};
 use kindred_cli::output::{self, Exit, Output, fields};
 use kindred_cli::records::{
     account_recovery_json, describe_account_recovery, describe_moves, describe_suspension, json_list, print_tombstone,
-    session_json, suspension_json, tombstone_json,
+    printable, session_json, suspension_json, tombstone_json,
 };
 use kindred_client::{Client, Error, Operator};
 use kindred_core::id::{AccountId, KeyType, RequestId, hex};
@@ -69,6 +69,11 @@ enum Command {
     Limit {
         /// New limit, 1 to 64. Lowering it ends no session.
         limit: u32,
+    },
+    /// Set the name under which the account's devices show it.
+    SetName {
+        /// At most 256 bytes. An empty one removes the name.
+        name: String,
     },
     /// Protect a companion from being unlinked by other companions.
     Pin {
@@ -223,6 +228,10 @@ pub(super) async fn run(client: &Client, args: Args, output: Output) -> anyhow::
             commands.check_reply("limit", commands.operator.set_limit(limit).await)?;
             commands.print_result(&format!("companion limit set to {limit}"), &json!({ "companion_limit": limit }))
         }
+        Command::SetName { name } => {
+            commands.check_reply("set-name", commands.operator.set_name(&name).await)?;
+            commands.print_result(if name.is_empty() { "name removed" } else { "name set" }, &json!({ "name": name }))
+        }
         Command::Pin { session } => commands.pin(&session, true).await,
         Command::Unpin { session } => commands.pin(&session, false).await,
         Command::Unlink { session, compromised, wait } => {
@@ -313,6 +322,7 @@ fn show(account: &AccountId, reply: &GetAccountReply, output: Output) -> anyhow:
     if output == Output::Json {
         return output::json(&json!({
             "account": account.to_string(),
+            "name": reply.account_name,
             "home_region": reply.home_region,
             "home_epoch": reply.home_epoch,
             "moves": account_migration::moves_json(reply),
@@ -329,7 +339,7 @@ fn show(account: &AccountId, reply: &GetAccountReply, output: Output) -> anyhow:
         }));
     }
     let locked = if reply.locked { format!("for {} s", reply.locked_for_ms / 1000) } else { "no".to_owned() };
-    let rows = [
+    let mut rows = vec![
         ("account", account.to_string()),
         ("home region", format!("{}, epoch {}", reply.home_region, reply.home_epoch)),
         ("moves", describe_moves(reply)),
@@ -339,6 +349,9 @@ fn show(account: &AccountId, reply: &GetAccountReply, output: Output) -> anyhow:
         ("auth epoch", reply.auth_epoch.to_string()),
         ("locked", locked),
     ];
+    if !reply.account_name.is_empty() {
+        rows.insert(1, ("name", printable(&reply.account_name)));
+    }
     print!("{}", fields(&rows));
     if reply.sessions == reply.companions {
         println!("the account has no primary; `kindred phone recover ACCOUNT` installs one");

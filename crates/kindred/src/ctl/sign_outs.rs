@@ -9,8 +9,8 @@ use kindred_cli::period::PeriodArgs;
 use kindred_cli::records::{actor, json_list, session_device, tombstone_json};
 use kindred_client::Client;
 use kindred_core::id::RegionIndex;
-use kindred_wire::convert;
 use kindred_wire::convert::bundle::decode_bundle;
+use kindred_wire::convert::{self, SESSION_EXPIRED, tombstone_reason_name};
 use kindred_wire::pb::session::v1::{EndReason, Tombstone};
 use serde_json::json;
 
@@ -38,7 +38,8 @@ pub struct Args {
 }
 
 fn reason_names() -> PossibleValuesParser {
-    PossibleValuesParser::new((1..64).filter_map(|number| EndReason::try_from(number).ok()).map(|it| it.as_str_name()))
+    let reasons = (1..64).filter_map(|number| EndReason::try_from(number).ok());
+    PossibleValuesParser::new(reasons.map(|it| it.as_str_name()).chain([SESSION_EXPIRED]))
 }
 
 #[derive(Default)]
@@ -54,7 +55,7 @@ struct Scan {
 pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result<()> {
     let period = args.period.resolve(PERIOD_DEFAULT_MS)?;
     let is_wanted = |it: &Tombstone| {
-        let has_reason = args.reason.is_empty() || args.reason.iter().any(|name| name == it.reason().as_str_name());
+        let has_reason = args.reason.is_empty() || args.reason.iter().any(|name| name == tombstone_reason_name(it));
         has_reason && period.contains(&it.wall_ms)
     };
     let mut scan = scan(client, is_wanted).await?;
@@ -105,7 +106,7 @@ async fn scan(client: &Client, is_wanted: impl Fn(&Tombstone) -> bool) -> anyhow
             let ended: Vec<_> = bundle.tombstones.iter().map(convert::tombstone).filter(&is_wanted).collect();
             scan.accounts += u64::from(!ended.is_empty());
             for tombstone in ended {
-                *scan.by_reason.entry(tombstone.reason().as_str_name()).or_default() += 1;
+                *scan.by_reason.entry(tombstone_reason_name(&tombstone)).or_default() += 1;
                 match scan.found.len() {
                     FOUND_MAX.. => scan.omitted += 1,
                     _ => scan.found.push((account.clone(), tombstone)),
@@ -121,7 +122,7 @@ fn print_rows(Scan { found, .. }: &Scan) {
     let mut rows = table(&["time", "account", "device", "reason", "by"]);
     for (account, it) in found.iter().take(ROWS_MAX) {
         let device = it.session.as_ref().map(session_device);
-        let reason = it.reason().as_str_name().to_owned();
+        let reason = tombstone_reason_name(it).to_owned();
         rows.add_row([timestamp(it.wall_ms), account.clone(), device.unwrap_or_default(), reason, actor(it)]);
     }
     if !found.is_empty() {

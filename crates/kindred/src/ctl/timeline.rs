@@ -3,12 +3,13 @@
 use kindred_cli::connect::rpc_error;
 use kindred_cli::output::{self, Exit, Output, table, timestamp};
 use kindred_cli::records::{
-    actor, describe_operator, json_list, printable, session_device, session_json, tombstone_json,
+    actor, describe_operator, json_list, lifetime, printable, session_device, session_json, tombstone_json,
 };
 use kindred_cli::timeline::{Entry, Timeline, TimelineError, describe_audit_event, is_approval};
 use kindred_client::Client;
 use kindred_core::id::{AccountId, hex};
 use kindred_core::limits::RECORD_CHANGES_KEPT;
+use kindred_wire::convert::tombstone_reason_name;
 use kindred_wire::pb::account::v1::MoveDone;
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::record_change::Actor;
@@ -86,17 +87,21 @@ type Row = [String; 9];
 fn rows(timeline: &Timeline) -> Vec<Row> {
     let created = timeline.changes.first().filter(|_| timeline.is_complete).map(|change| change.version);
     let row = |entry| match entry {
-        Entry::Added(change, session) if session.linked_by.is_empty() => {
+        Entry::Added(change, session) if session.linked_by.is_empty() && !session.joined => {
             let is_successor = session.role() == pb::Role::Primary && Some(change.version) != created;
             let what = if is_successor { "became primary" } else { "registered" };
             membership_row(change, what, session, "itself".to_owned(), session.policy_version)
         }
         Entry::Added(change, session) => {
-            let by = format!("session {}", hex(&session.linked_by));
-            membership_row(change, "linked", session, by, session.policy_version)
+            let (what, by) = match session.joined {
+                true => ("joined", "a login".to_owned()),
+                false => ("linked", format!("session {}", hex(&session.linked_by))),
+            };
+            let limit = lifetime(session.lifetime_ms).map(|text| format!(" for {text}")).unwrap_or_default();
+            membership_row(change, &format!("{what}{limit}"), session, by, session.policy_version)
         }
         Entry::Ended(change, tombstone) => {
-            let what = tombstone.reason().as_str_name();
+            let what = tombstone_reason_name(tombstone);
             let session = tombstone.session.clone().unwrap_or_default();
             membership_row(change, what, &session, actor(tombstone), tombstone.policy_version)
         }

@@ -44,11 +44,14 @@ struct OwnershipFlags {
     /// The claim whose value is the account id.
     #[arg(long, value_name = "NAME", env = "KINDRED_GATEWAY_ACCOUNT_CLAIM", default_value = "sub")]
     account_claim: String,
-    /// How long after its `iat` and its `auth_time` a JWT can start an account recovery.
+    /// The claim whose value becomes the account's display name, such as `name` or `email`. The cluster stores it.
+    #[arg(long, value_name = "CLAIM", env = "KINDRED_GATEWAY_JWT_NAME_CLAIM")]
+    jwt_name_claim: Option<String>,
+    /// How long after its `iat` and its `auth_time` a JWT can start an account recovery, or join an account.
     #[arg(long, value_name = "DURATION", env = "KINDRED_GATEWAY_RECOVERY_JWT_MAX_AGE", default_value = "5m",
           value_parser = seconds_in::<u64>(1..=86_400))]
     recovery_jwt_max_age: u64,
-    /// Let anyone register any unused account id, without an identity provider. Account recovery is then refused.
+    /// Let anyone register any unused account id, without an identity provider. Joins and recoveries are refused.
     #[arg(long, env = "KINDRED_GATEWAY_OPEN_REGISTRATION", value_parser = BoolishValueParser::new())]
     open_registration: bool,
     /// Home region of new accounts [default: the region of the node that answers].
@@ -138,7 +141,7 @@ struct LimitFlags {
     #[arg(long, value_name = "COUNT", env = "KINDRED_GATEWAY_REQUESTS_PER_MINUTE",
           default_value_t = Limits::DEFAULT.requests_per_minute, value_parser = up_to::<u32>(1_000_000_000))]
     requests_per_minute: u32,
-    /// Most OpenTicket, Register and StartRecovery calls per minute from one client address.
+    /// Most OpenTicket, Register, Join and StartRecovery calls per minute from one client address.
     #[arg(long, value_name = "COUNT", env = "KINDRED_GATEWAY_ANONYMOUS_WRITES_PER_MINUTE",
           default_value_t = Limits::DEFAULT.anonymous_writes_per_minute, value_parser = up_to::<u32>(1_000_000_000))]
     anonymous_writes_per_minute: u32,
@@ -200,7 +203,11 @@ impl OwnershipFlags {
     fn into_ownership(self) -> anyhow::Result<Ownership> {
         let [issuer, audience] =
             [self.jwt_issuer, self.jwt_audience].map(|list| Some(list.join(",")).filter(|text| !text.is_empty()));
+        let name_claim = self.jwt_name_claim.filter(|claim| !claim.is_empty());
         match (self.open_registration, issuer, audience, self.jwks) {
+            (true, None, None, None) if name_claim.is_some() => {
+                bail!("--jwt-name-claim needs a JWT, and --open-registration checks none; remove one of them")
+            }
             (true, None, None, None) => Ok(Ownership::OpenRegistration),
             (true, ..) => bail!("--open-registration contradicts --jwt-issuer, --jwt-audience and --jwks; remove it"),
             (false, Some(issuer), Some(audience), Some(jwks)) => Ok(Ownership::Verified(IdentityProvider {
@@ -208,6 +215,7 @@ impl OwnershipFlags {
                 audience,
                 jwks,
                 account_claim: self.account_claim,
+                name_claim,
                 account_recovery_max_age: Duration::from_secs(self.recovery_jwt_max_age),
             })),
             (false, ..) => bail!(

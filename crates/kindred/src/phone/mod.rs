@@ -28,6 +28,7 @@ use kindred_wire::reason::Reason;
 
 use self::code::{TypedCode, check_numbers_match, match_prompt, parse_number};
 use crate::session::check_code::CheckCode;
+use crate::session::lifetime::SessionLifetime;
 use crate::session::manage::{
     Companions, IncidentConfirmation, SignOutArgs, default_view_path, save_primary, unlinked_device,
 };
@@ -88,6 +89,8 @@ enum Command {
         /// Atomically end this session and link the new device in its place.
         #[arg(long, value_name = "SESSION")]
         replacing: Option<String>,
+        #[command(flatten)]
+        lifetime: SessionLifetime,
     },
     /// Scan a code and show the link request without approving it.
     Scan {
@@ -112,6 +115,8 @@ enum Command {
         /// Atomically end this session and link the new device in its place.
         #[arg(long, value_name = "SESSION")]
         replacing: Option<String>,
+        #[command(flatten)]
+        lifetime: SessionLifetime,
     },
     /// Deny a scanned link request.
     Deny {
@@ -229,6 +234,7 @@ impl Command {
             Self::UnlinkOthers(incident) | Self::Replace { incident, .. } => incident.apply(client),
             Self::Recover(recover) => recover.incident.apply(client),
             Self::SignOut(sign_out) => sign_out.incident.apply(client),
+            Self::Pair { lifetime, .. } | Self::Approve { lifetime, .. } => lifetime.apply(client),
             _ => client,
         }
     }

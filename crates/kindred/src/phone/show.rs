@@ -60,6 +60,7 @@ pub(super) fn scanned(member: &LinkedDevice, reply: &ScanTicketReply, output: Ou
         "during_incident": reply.is_during_incident,
         "ticket_age_ms": reply.ticket_age_ms,
         "ticket_ttl_ms": reply.ticket_ttl_ms,
+        "session_lifetime_ms": reply.session_lifetime_ms,
         "companions": reply.companions,
         "companion_limit": reply.companion_limit,
         "number": match_number(reply).map(|number| number.to_string()),
@@ -84,6 +85,7 @@ pub(super) fn describe_request(member: &LinkedDevice, reply: &ScanTicketReply) -
         ("  opened", format!("{} s ago, {} s left", reply.ticket_age_ms / 1000, reply.ticket_ttl_ms / 1000)),
         ("  companions", format!("{} of {} linked now", reply.companions, reply.companion_limit)),
     ]);
+    rows.extend(records::lifetime(reply.session_lifetime_ms).map(|text| ("  lifetime", format!("at most {text}"))));
     if let Some(number) = match_number(reply) {
         rows.push(("  number", format!("{number} (must match the other device)")));
     }
@@ -135,6 +137,7 @@ pub(super) fn sessions(member: &LinkedDevice, reply: &pb::ListSessionsReply, out
     if output == Output::Json {
         return output::json(&json!({
             "account": member.account.to_string(),
+            "name": reply.account_name,
             "home_region": reply.home_region,
             "set_version": reply.set_version,
             "companion_limit": reply.companion_limit,
@@ -151,6 +154,9 @@ pub(super) fn sessions(member: &LinkedDevice, reply: &pb::ListSessionsReply, out
             true => "pinned",
             false => "",
         };
+        let joined = if session.joined { "joined by login" } else { "" };
+        let expiry = records::expiry(session).map(|time| format!("until {time}")).unwrap_or_default();
+        let notes: Vec<_> = [note, joined, &expiry].into_iter().filter(|note| !note.is_empty()).collect();
         rows.add_row([
             hex(&session.session),
             session.seq.to_string(),
@@ -158,7 +164,7 @@ pub(super) fn sessions(member: &LinkedDevice, reply: &pb::ListSessionsReply, out
             session_device(session),
             timestamp(session.linked_wall_ms),
             day(session.seen_wall_ms),
-            note.to_owned(),
+            notes.join(", "),
         ]);
     }
     println!("{rows}");
@@ -227,7 +233,10 @@ pub(super) fn ended_others(reply: &pb::UnlinkOthersReply, output: Output) -> any
 
 /// Describes each added and ended session.
 pub(super) fn change_lines(change: &pb::SetChange) -> impl Iterator<Item = String> {
-    let linked = change.added.iter().map(|s| format!("linked: {} {}", hex(&s.session), session_device(s)));
+    let linked = change.added.iter().map(|s| {
+        let what = if s.joined { "joined by login" } else { "linked" };
+        format!("{what}: {} {}", hex(&s.session), session_device(s))
+    });
     linked.chain(change.ended.iter().map(|t| {
         let session = t.session.clone().unwrap_or_default();
         format!("ended: {} {}: {}", hex(&session.session), session_device(&session), records::describe_tombstone(t))

@@ -46,7 +46,7 @@ fn rules(method: &Method) -> String {
             None => "gateway",
             Some(Access::Unchecked | Access::GetNonce) => "public",
             Some(Access::Proof | Access::OpenTicket | Access::ScanTicket) => "proof",
-            Some(Access::Register | Access::StartRecovery) => "login",
+            Some(Access::Register | Access::Join | Access::StartRecovery) => "login",
             Some(Access::Session(_)) => "token",
             Some(Access::Unlink) => "proof or token",
         },

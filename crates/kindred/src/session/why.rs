@@ -5,7 +5,7 @@ use kindred_cli::connect::RpcContext as _;
 use kindred_cli::keys::session_id;
 use kindred_cli::output::{self, Exit, Output, timestamp};
 use kindred_cli::records::{
-    describe_suspension, print_tombstone, printable, session_json, suspension_json, tombstone_json,
+    describe_suspension, expiry, print_tombstone, printable, session_json, suspension_json, tombstone_json,
 };
 use kindred_client::Client;
 use kindred_core::id::{AccountId, PublicKey, hex};
@@ -86,4 +86,7 @@ pub async fn explain(
 
 fn print_live(session: &pb::SessionRecord) {
     println!("session {} has not ended; it was linked at {}", hex(&session.session), timestamp(session.linked_wall_ms));
+    if let Some(time) = expiry(session) {
+        println!("it expires at {time}");
+    }
 }

@@ -35,12 +35,13 @@ securityContext:
     drop: ["ALL"]
 {{- end }}
 
-{{/* Takes the root and the container's resources. */}}
+{{/* Takes the root, the container's resources and, optionally, another image than the server's. */}}
 {{- define "kindred.container" -}}
 {{- $ := first . -}}
 {{- /* A number from a file or an earlier revision is a float, which Go would print as 1.234567e+06. */ -}}
 {{- $tag := $.Values.image.tag | default $.Chart.AppVersion -}}
-image: {{ printf "%s:%v" $.Values.image.repository (ternary $tag (int64 $tag) (kindIs "string" $tag)) | quote }}
+{{- $repository := slice . 2 | first | default $.Values.image.repository -}}
+image: {{ printf "%s:%v" $repository (ternary $tag (int64 $tag) (kindIs "string" $tag)) | quote }}
 imagePullPolicy: {{ $.Values.image.pullPolicy }}
 terminationMessagePolicy: FallbackToLogsOnError
 resources: {{- toYaml (index . 1) | nindent 2 }}

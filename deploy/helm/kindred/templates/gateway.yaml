@@ -4,8 +4,13 @@
 {{- $selector := include "kindred.selector" (list . "kindred-gateway") }}
 {{- $nonceSecret := $gateway.nonceKeySecret | default (printf "%s-gateway-nonce" (include "kindred.name" .)) }}
 {{- $links := $gateway.links | default dict }}
+{{- $origins := $gateway.allowOrigins | default list }}
+{{- if and (.Values.oidc).enabled .Values.oidc.issuer (not (has "*" $origins)) }}
+  {{- $origins = append $origins (regexFind "^https?://[^/]+" .Values.oidc.issuer) | uniq }}
+{{- end }}
 {{- $optionalFlags := dict
   "location-header" $gateway.locationHeader
+  "jwt-name-claim" $gateway.jwt.nameClaim
   "geo-database" $gateway.geoDatabase
   "link-url" $links.url
   "android-app" $links.androidApps
@@ -58,7 +63,7 @@ spec:
             {{- with $gateway.publicUrl }}
             - {{ printf "--public-url=%s" (join "," .) | quote }}
             {{- end }}
-            {{- with $gateway.allowOrigins }}
+            {{- with $origins }}
             - {{ printf "--allow-origin=%s" (join "," .) | quote }}
             {{- end }}
             {{- with $gateway.trustedProxies }}

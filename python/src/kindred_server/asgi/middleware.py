@@ -1,41 +1,16 @@
 """The middleware that admits only requests and WebSockets with a valid session."""
 
-from collections.abc import Callable, Iterable, Mapping
-from typing import Any
+from collections.abc import Callable, Iterable
 
 from ..checks.checker import Checker, Credentials
-from ..checks.verdict import Refusal, Session
+from ..checks.response import refusal_response
+from ..checks.verdict import Refusal
 from ..errors import ConfigurationError
+from ..guard import CHECKED_BY, exemption
 from ..kindred import Kindred
-from .protocol import App, Message, Receive, Scope, Send, header_values, request_url
-from .refusal import refuse
+from ..settings import as_list
+from .protocol import App, Message, Receive, Scope, Send, header_values, request_url, send_response
 from .websocket import GuardedSocket
-
-_CHECKED_BY = "kindred.checked_by"
-
-
-def session_of(connection: Mapping[str, Any]) -> Session:
-    """Returns the session that `KindredMiddleware` has accepted.
-
-    ```python
-    from fastapi import HTTPException, Request
-    from kindred_server import session_of
-
-    def require_primary(request: Request) -> None:
-        if session_of(request).role != "primary":
-            raise HTTPException(403, "Use your phone for this.")
-    ```
-
-    Args:
-        connection: An ASGI scope, or a Request or WebSocket of Starlette or FastAPI.
-
-    Raises:
-        ConfigurationError: The request was not checked, because its path is exempt or the middleware is missing.
-    """
-    session = connection.get("kindred")
-    if not isinstance(session, Session):
-        raise ConfigurationError("the request was not checked; add KindredMiddleware, and do not exempt this path")
-    return session
 
 
 class KindredMiddleware:
@@ -76,13 +51,13 @@ class KindredMiddleware:
     ) -> None:
         self._app = app
         self._kindred = kindred
-        self._is_exempt = exempt if callable(exempt) else _path_matcher(_as_list(exempt))
-        self._subprotocols = _as_list(subprotocols)
+        self._is_exempt = exemption(exempt, _app_path)
+        self._subprotocols = as_list(subprotocols)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] == "lifespan":
             await self._lifespan(scope, receive, send)
-        elif self._is_exempt(scope) or scope.get(_CHECKED_BY) is self._kindred:
+        elif self._is_exempt(scope) or scope.get(CHECKED_BY) is self._kindred:
             await self._app(scope, receive, send)
         elif scope["type"] == "http":
             await self._http(await self._kindred.checker(), scope, receive, send)
@@ -94,7 +69,7 @@ class KindredMiddleware:
 
     async def _admit(self, scope: Scope, receive: Receive, send: Send) -> None:
         # A mounted app may have this middleware too, and a proof can be checked only once.
-        scope[_CHECKED_BY] = self._kindred
+        scope[CHECKED_BY] = self._kindred
         await self._app(scope, receive, send)
 
     async def _http(self, checker: Checker, scope: Scope, receive: Receive, send: Send) -> None:
@@ -103,7 +78,7 @@ class KindredMiddleware:
         try:
             scope["kindred"] = await checker.check_request(scope["method"], request_url(scope), credentials)
         except Refusal as refusal:
-            await refuse(send, refusal, checker.nonce() if uses_dpop else None)
+            await send_response(send, refusal_response(refusal, checker.nonce() if uses_dpop else None))
             return
 
         async def send_with_nonce(message: Message) -> None:
@@ -147,22 +122,7 @@ class KindredMiddleware:
             await app_send({"type": "lifespan.shutdown.complete"})
 
 
-def _as_list(values: str | Iterable[str]) -> list[str]:
-    return [values] if isinstance(values, str) else list(values)
-
-
-def _path_matcher(patterns: list[str]) -> Callable[[Scope], bool]:
-    for pattern in patterns:
-        if not pattern.startswith("/") or "*" in pattern[:-1]:
-            raise ConfigurationError(f"exempt path {pattern!r} must begin with /, and may have * only at its end")
-    prefixes = tuple(pattern[:-1] for pattern in patterns if pattern.endswith("*"))
-
-    def matches(scope: Scope) -> bool:
-        path: str = scope["path"]
-        root: str = scope.get("root_path", "")
-        if path.startswith(f"{root}/"):
-            path = path.removeprefix(root)
-        # An app that resolves `..` would leave the exempt prefix.
-        return path in patterns or (path.startswith(prefixes) and ".." not in path.split("/"))
-
-    return matches
+def _app_path(scope: Scope) -> str:
+    path: str = scope["path"]
+    root: str = scope.get("root_path", "")
+    return path.removeprefix(root) if path.startswith(f"{root}/") else path

@@ -1,11 +1,10 @@
 """The parts of ASGI that this package uses."""
 
-import json
 from collections.abc import Awaitable, Callable, Mapping, MutableMapping
 from typing import Any
-from urllib.parse import quote
 
-from ..checks.url import Url
+from ..checks.response import Response, json_response
+from ..checks.url import Url, quote_path
 
 Scope = MutableMapping[str, Any]
 Message = MutableMapping[str, Any]
@@ -23,28 +22,26 @@ def request_url(scope: Scope) -> Url:
     scheme = "https" if scope.get("scheme") in ("https", "wss") else "http"
     hosts = header_values(scope, b"host")
     host = hosts[0].decode("latin-1") if len(hosts) == 1 else ""
-    target = scope.get("raw_path") or _quote(scope["path"])
+    target = scope.get("raw_path") or quote_path(scope["path"])
     return Url.of_request(scheme, host, target, _proxied_target(scope, target))
 
 
 def _proxied_target(scope: Scope, target: bytes) -> bytes | None:
     """The target that the device has sent, if the server has not simply put the root path before the path."""
     root = scope.get("root_path", "")
-    prefix = _quote(root.rstrip("/"))
+    prefix = quote_path(root.rstrip("/"))
     # FastAPI(root_path=...) and some servers leave the path as the proxy has sent it.
     if not f"{scope['path']}/".startswith(f"{root}/"):
         return prefix + target
     # With `--root-path /api/`, uvicorn makes the path /api//inbox.
-    return prefix + target.removeprefix(_quote(root)) if root.endswith("/") else None
-
-
-def _quote(path: str) -> bytes:
-    return quote(path, safe="/:@!$&'()*+,;=").encode()
+    return prefix + target.removeprefix(quote_path(root)) if root.endswith("/") else None
 
 
 async def respond(send: Send, status: int, body: Mapping[str, str], headers: Mapping[str, str]) -> None:
-    content = json.dumps(body, separators=(",", ":")).encode() + b"\n"
-    fixed = {"content-type": "application/json", "content-length": str(len(content)), "cache-control": "no-store"}
-    encoded = [(name.encode(), value.encode()) for name, value in {**fixed, **headers}.items()]
-    await send({"type": "http.response.start", "status": status, "headers": encoded})
-    await send({"type": "http.response.body", "body": content})
+    await send_response(send, json_response(status, body, headers))
+
+
+async def send_response(send: Send, response: Response) -> None:
+    headers = [(name.encode(), value.encode()) for name, value in response.headers.items()]
+    await send({"type": "http.response.start", "status": response.status, "headers": headers})
+    await send({"type": "http.response.body", "body": response.body})

@@ -51,6 +51,8 @@ class SessionList:
     """The pending account recovery, or None."""
     generation: int | None = dataclasses.field(default=None, compare=False)
     """Like `Session.generation`. It is None if the node sends none."""
+    name: str | None = dataclasses.field(default=None, compare=False, kw_only=True)
+    """The account's display name, or None. Escape it for display."""
 
 
 class Backend:
@@ -69,6 +71,7 @@ class Backend:
 
     - `account` is the id as your app knows it, in 1 to 64 bytes of UTF-8.
     - `reason` is your own code for the audit trail, in 1 to 32 characters from `a-z 0-9 _ . -`.
+    - With `show_reason=True`, the devices that a call signs out get `reason` too. This needs cluster version 4.
     - A failed call raises `BackendError`, and is safe to repeat.
     - A call tries the next URL if it cannot connect, and waits 30 s for a reply. It never resends a change that a node
       may have received.
@@ -91,16 +94,27 @@ class Backend:
         """Returns the live sessions and the pending recovery. An unknown account fails with `ACCOUNT_NOT_FOUND`."""
         return await self._call("list-sessions", {"account": account}, _session_list, is_read=True)
 
-    async def sign_out(self, account: str, session: str, *, reason: str, compromised: bool = False) -> list[str]:
+    async def set_name(self, account: str, name: str) -> None:
+        """Sets the name under which devices show the account. An empty name removes it. It needs cluster version 4.
+
+        The name has at most 256 bytes of UTF-8, and no control or bidirectional override characters.
+        """
+        await self._call("set-name", {"account": account, "name": name}, dict)
+
+    async def sign_out(
+        self, account: str, session: str, *, reason: str, compromised: bool = False, show_reason: bool = False
+    ) -> list[str]:
         """Ends one session. Returns a list with its id, or an empty list if it had already ended.
 
         Pass `compromised=True` for a stolen device. Otherwise ending the primary counts as the owner's logout, and the
         next login becomes the primary without a waiting period.
         """
-        body = {"account": account, "session": session, "reason": reason, "compromised": compromised}
+        body = {"account": account, "session": session, **_reason(reason, show_reason), "compromised": compromised}
         return await self._call("sign-out", body, _ended)
 
-    async def sign_out_all(self, account: str, *, reason: str, keep_primary: bool = False) -> list[str]:
+    async def sign_out_all(
+        self, account: str, *, reason: str, keep_primary: bool = False, show_reason: bool = False
+    ) -> list[str]:
         """Ends all sessions, voids earlier logins and cancels a pending recovery. Returns the ids that it has ended.
 
         The next login becomes the primary **without a waiting period**, so verify the owner first. With
@@ -109,10 +123,10 @@ class Backend:
         A repeated call also ends sessions that were linked in between. During an incident in the account's home region,
         the call fails with `INCIDENT_FROZEN`.
         """
-        body = {"account": account, "reason": reason, "keep_primary": keep_primary}
+        body = {"account": account, **_reason(reason, show_reason), "keep_primary": keep_primary}
         return await self._call("sign-out-all", body, _ended)
 
-    async def revoke_access(self, account: str, *, reason: str) -> list[str]:
+    async def revoke_access(self, account: str, *, reason: str, show_reason: bool = False) -> list[str]:
         """Call this after a password change. Returns the ids of the sessions that it has ended.
 
         It voids earlier logins, cancels a pending recovery and ends all companions. It keeps the primary, needs no
@@ -132,7 +146,7 @@ class Backend:
                     await asyncio.sleep((error.retry_after_ms or 1000) / 1000)
         ```
         """
-        return await self._call("revoke-access", {"account": account, "reason": reason}, _ended)
+        return await self._call("revoke-access", {"account": account, **_reason(reason, show_reason)}, _ended)
 
     async def cancel_recovery(self, account: str, recovery: str, *, reason: str) -> bool:
         """Objects on the owner's behalf. Returns False if the recovery had completed, expired or been replaced.
@@ -204,6 +218,11 @@ class Backend:
         raise next((error for error in errors if error.reason != "UNREACHABLE"), errors[0])
 
 
+def _reason(reason: str, is_shown: bool) -> Object:
+    # Older nodes refuse a field that they do not know, even if it is false.
+    return {"reason": reason, "show_reason": is_shown} if is_shown else {"reason": reason}
+
+
 def _ended(reply: Object) -> list[str]:
     return items(reply, "sessions", str)
 
@@ -215,6 +234,7 @@ def _session_list(reply: Object) -> SessionList:
         [_session_info(entry) for entry in items(reply, "sessions", dict)],
         None if recovery is None else _recovery_info(recovery),
         optional(reply, "generation", int),
+        name=optional(reply, "name", str) or None,
     )
 
 
@@ -232,4 +252,6 @@ def _session_info(entry: Object) -> SessionInfo:
         **{name: field(entry, name, str) for name in ("id", "role", "name", "platform", "app_version")},
         linked_at_ms=field(entry, "linked_at_ms", int),
         last_seen_at_ms=field(entry, "last_seen_at_ms", int),
+        joined=optional(entry, "joined", bool) or False,
+        lifetime_ms=optional(entry, "lifetime_ms", int) or None,
     )

@@ -74,21 +74,26 @@ class Checker:
         return issue_nonce(self._nonce_keys()[0], self.state.nonce_source.now_ms())
 
     async def check_request(self, method: str, url: Url, credentials: Credentials | None) -> Session:
+        session, proof_id = self.check_in_process(method, url, credentials)
+        if proof_id and self._settings.use_shared:
+            await self._settings.use_shared(proof_id)
+        return session
+
+    def check_in_process(self, method: str, url: Url, credentials: Credentials | None) -> tuple[Session, bytes | None]:
+        """Also returns the id of any proof, which the caller must record in the shared replay cache."""
         if credentials is None:
             raise no_token(self._settings.require_dpop)
         if credentials.proofs is None:
             if self._settings.require_dpop:
                 raise bad_proof("DPOP_REQUIRED")
-            return self.state.check(credentials.token, None)
+            return self.state.check(credentials.token, None), None
         proof, nonce = self._match_proof(method, url, credentials.token, credentials.proofs)
         source = self.state.nonce_source
         issued_ms = source.to_cache_ms(verify_nonce(nonce, self._nonce_keys(), source.now_ms()))
         session = self.state.check(credentials.token, proof.holder)
         proof_id = proof_id_of(proof.holder, proof.id)
         self._used.insert(proof_id, issued_ms, source.to_cache_ms(source.now_ms()))
-        if self._settings.use_shared:
-            await self._settings.use_shared(proof_id)
-        return session
+        return session, proof_id
 
     def check_socket(self, url: Url, token: str, proof_text: str, challenge: str) -> Session:
         """A connection has one challenge and one attempt, so its proof cannot be replayed."""

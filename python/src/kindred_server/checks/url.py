@@ -58,6 +58,11 @@ def _public_paths(base: Url, path: str) -> list[str]:
     return [path, prefix + path] if f"{path}/".startswith(f"{prefix}/") else [prefix + path]
 
 
+def quote_path(path: str | bytes) -> bytes:
+    """Escapes a path that a server has decoded."""
+    return quote(path, safe=f"/{_DELIMITERS}").encode()
+
+
 def parse_public_urls(public_url: str | Iterable[str]) -> list[Url]:
     urls = []
     for text in [public_url] if isinstance(public_url, str) else public_url:

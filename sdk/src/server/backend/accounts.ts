@@ -10,8 +10,22 @@ export interface AccountChange {
   reason: string;
 }
 
+/** A change that signs devices out, and the argument of {@link KindredServer.revokeAccess}. */
+export interface EndSessionsRequest extends AccountChange {
+  /** Gives `reason` to the signed-out devices, as `appReason`. It needs cluster version 4. The default is false. */
+  showReason?: boolean;
+}
+
+/** The argument of {@link KindredServer.setName}. */
+export interface SetNameRequest {
+  /** The id as the app knows it. */
+  account: string;
+  /** At most 256 bytes, without control or bidirectional override characters. An empty name removes it. */
+  name: string;
+}
+
 /** The argument of {@link KindredServer.signOut}. */
-export interface SignOutRequest extends AccountChange {
+export interface SignOutRequest extends EndSessionsRequest {
   /** The session's id, from `listSessions`, an event or a checked request. */
   session: string;
   /**
@@ -22,7 +36,7 @@ export interface SignOutRequest extends AccountChange {
 }
 
 /** The argument of {@link KindredServer.signOutAll}. */
-export interface SignOutAllRequest extends AccountChange {
+export interface SignOutAllRequest extends EndSessionsRequest {
   /** Ends only the companions, and keeps the waiting period of a recovery. The default is false. */
   keepPrimary?: boolean;
 }
@@ -55,6 +69,10 @@ export interface ListedSession {
   linkedAtMs: number;
   /** When the session was last used, in Unix time. Accurate to a day. */
   lastSeenAtMs: number;
+  /** True if the device joined by a login, without an approval. Otherwise absent. */
+  joined?: boolean;
+  /** The time from `linkedAtMs` until the session expires. Absent if it has no limit. */
+  lifetimeMs?: number;
 }
 
 /** A request to replace the primary without its key. The name, platform and app version are the new device's. */
@@ -77,12 +95,16 @@ export interface AccountSessions {
   recovery?: ListedRecovery;
   /** As in {@link Session.generation}. Absent if the node sends none. */
   generation?: number;
+  /** The account's display name, if it has one. Escape it. */
+  name?: string;
 }
 
 interface SessionJson extends Pick<ListedSession, 'id' | 'role' | 'name' | 'platform'> {
   app_version: string;
   linked_at_ms: number;
   last_seen_at_ms: number;
+  joined?: boolean;
+  lifetime_ms?: number;
 }
 
 interface RecoveryJson extends Pick<SessionJson, 'id' | 'name' | 'platform' | 'app_version'> {
@@ -99,10 +121,15 @@ function toRecovery({ id, name, platform, app_version: appVersion, ...recovery }
 export function toAccountSessions(reply: JsonObject): AccountSessions {
   const sessions = (reply.sessions as SessionJson[]).map(({ id, role, name, platform, ...session }) => {
     const { app_version: appVersion, linked_at_ms: linkedAtMs, last_seen_at_ms: lastSeenAtMs } = session;
-    return { id, role, name, platform, appVersion, linkedAtMs, lastSeenAtMs };
+    const listed: ListedSession = { id, role, name, platform, appVersion, linkedAtMs, lastSeenAtMs };
+    if (session.joined) listed.joined = true;
+    if (session.lifetime_ms) listed.lifetimeMs = session.lifetime_ms;
+    return listed;
   });
   const recovery = reply.recovery ? toRecovery(reply.recovery as RecoveryJson) : undefined;
-  return { locked: reply.locked === true, sessions, recovery, generation: reply.generation as number | undefined };
+  const generation = reply.generation as number | undefined;
+  const name = reply.name as string | null | undefined;
+  return { locked: reply.locked === true, sessions, recovery, generation, ...(name && { name }) };
 }
 
 export function toEndedSessions(reply: JsonObject): EndedSessions {

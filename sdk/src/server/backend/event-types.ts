@@ -17,6 +17,10 @@ export interface EventSession extends EventDevice {
   id: string;
   /** Tells the account's phone from the devices that were linked to it. */
   role: Role;
+  /** Whether the device joined by a login, without an approval. Nodes of release 0.3.0 omit it. */
+  joined?: boolean;
+  /** The time from the link until the session expires. It is 0 or absent if there is no limit. */
+  lifetime_ms?: number;
 }
 
 /** Who caused an event. */
@@ -86,14 +90,14 @@ export interface EventData {
   'session.linked': MembershipEventData & {
     /** The new companion. */
     session: EventSession;
-    /** The approving session's id. Null if the companion was readmitted after a disaster recovery. */
+    /** The approving session's id. Null if the companion joined by a login, or was readmitted after a disaster. */
     approver: string | null;
   };
   /** A session has ended. The middleware learns of that by itself, without this event. */
   'session.ended': MembershipEventData & {
     /** The device that was signed out. */
     session: EventSession;
-    /** An {@link @kindred/sdk!EndReason | EndReason}, such as `SELF_LOGOUT`. */
+    /** An {@link @kindred/sdk!EndReason | EndReason} such as `SELF_LOGOUT`, or `SESSION_EXPIRED`. */
     reason: string;
     /** Who ended it. */
     actor: EventActor;

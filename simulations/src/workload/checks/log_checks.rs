@@ -7,7 +7,7 @@ use kindred_check::raft;
 
 use super::model::ModelCheck;
 use crate::summary::Violation;
-use crate::workload::operations::succession;
+use crate::workload::operations::{joins, succession};
 use crate::workload::run_state::RunState;
 use crate::workload::runner::StepObserver;
 use crate::world::World;
@@ -46,7 +46,9 @@ impl LogObserver {
         if is_complete {
             self.check_final_state(world, run_state);
         }
-        self.model.sign_outs(succession::PREFIX).into_iter().for_each(|note| run_state.recorder.note("world", note));
+        for prefix in [succession::PREFIX, joins::PREFIX] {
+            self.model.sign_outs(prefix).into_iter().for_each(|note| run_state.recorder.note("world", note));
+        }
         if !self.has_diverged {
             let main = run_state.recorder.events();
             let side = run_state.side_recorder.events();

@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 
 use kindred_core::account::event_log::{AccountEvent, EventKind, SessionSummary};
-use kindred_core::model::{Actor, Device};
+use kindred_core::model::{Actor, Device, EndReason};
 use kindred_wire::pb::events::v1::event::Kind;
 use kindred_wire::pb::events::v1::{Event, EventActor, EventSession, event_actor};
 use kindred_wire::pb::session::v1 as session;
@@ -25,8 +25,11 @@ pub(super) fn is_same(own: &AccountEvent, told: &Event) -> bool {
                 && approver.as_ref().map_or(&[][..], |id| &id.0) == &told.approver[..]
         }
         (EventKind::SessionEnded { session, reason, actor }, Kind::SessionEnded(told)) => {
+            let has_expired = *reason == EndReason::SessionExpired;
+            let reason = if has_expired { &EndReason::SelfLogout } else { reason };
             is_session(session, told.session.as_ref())
                 && have_one_name(reason, &told.reason())
+                && has_expired == told.expired
                 && is_actor(actor, told.actor.as_ref())
         }
         (EventKind::RecoveryStarted { recovery, device, end_companions, wait_ms }, Kind::RecoveryStarted(told)) => {
@@ -50,6 +53,7 @@ fn is_session(own: &SessionSummary, told: Option<&EventSession>) -> bool {
     told.is_some_and(|told| {
         own.id.0[..] == told.id[..]
             && have_one_name(&own.role, &told.role())
+            && (own.joined, own.lifetime_ms) == (told.joined, told.lifetime_ms)
             && is_device(&own.device, told.device.as_ref())
     })
 }

@@ -267,6 +267,9 @@ pub struct Throttle {
     pub scope: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_after_ms: Option<u64>,
+    /// Whether it was the limit on wrong codes, which shares the scope `account` with the limit on scans.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub wrong_codes: bool,
 }
 
 impl Throttle {
@@ -382,8 +385,12 @@ mod tests {
 
     #[test]
     fn admission_and_linking_events_round_trip() {
-        let throttle =
-            Throttle { reason: "RATE_LIMITED".into(), scope: Some("device".into()), retry_after_ms: Some(9) };
+        let throttle = Throttle {
+            reason: "RATE_LIMITED".into(),
+            scope: Some("device".into()),
+            retry_after_ms: Some(9),
+            wrong_codes: false,
+        };
         assert_round_trip(
             Body::Return { op: "open".into(), outcome: Outcome::Throttled(throttle) },
             concat!(

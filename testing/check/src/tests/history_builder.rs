@@ -74,7 +74,12 @@ impl HistoryBuilder {
 
     pub(crate) fn throttle(&mut self, client: &str, op: Operation, reason: &str, scope: &str) {
         let id = self.call(client, op);
-        let throttle = Throttle { reason: reason.into(), scope: Some(scope.into()), retry_after_ms: Some(100) };
+        let throttle = Throttle {
+            reason: reason.into(),
+            scope: Some(scope.into()),
+            retry_after_ms: Some(100),
+            wrong_codes: false,
+        };
         self.ret(id, Outcome::Throttled(throttle));
     }
 

@@ -135,6 +135,8 @@ fn set_fields(account: &mut Account, record: stored::Account) {
         account_recovery,
         awaits_primary,
         logins_revoked_wall_ms,
+        signed_out_wall_ms,
+        name,
     } = record;
     (account.id, account.status, account.claim) = (id, Status::Live, claim);
     (account.home, account.home_epoch, account.registered_at_ms) = (home, home_epoch, registered_at_ms);
@@ -142,6 +144,8 @@ fn set_fields(account: &mut Account, record: stored::Account) {
     (account.next_seq, account.set_version, account.set_digest) = (next_session_seq, set_version, set_digest);
     (account.sessions, account.awaits_primary) = (sessions.into_iter().map(Into::into).collect(), awaits_primary);
     account.logins_revoked_wall_ms = logins_revoked_wall_ms;
+    account.signed_out_wall_ms = signed_out_wall_ms;
+    account.name = name;
     (account.audit_trail, account.recovery) = (audit_trail, account_recovery.map(|recovery| *recovery));
 }
 

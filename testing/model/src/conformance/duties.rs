@@ -14,8 +14,8 @@ use super::{Conformance, Mismatch, require_equal};
 use crate::spec::{Ended, Subject, Timeout};
 
 impl Conformance {
-    /// Fails if a timeout that was due at this shard time has not fired (I13), or a stall has no event. Removals of
-    /// records that migrate are left out, because a migration restarts their periods.
+    /// Fails if a timeout that was due at this shard time has not fired (I13, I51), or a stall has no event. Removals
+    /// of records that migrate are left out, because a migration restarts their periods.
     pub fn check_deadlines(&self, shard: ShardId, due_by_ms: u64) -> Result<(), Mismatch> {
         let Some(real) = self.shards.get(&shard) else { return Ok(()) };
         if let Some(number) = self.retentions.overdue(shard, &real.memory, due_by_ms) {
@@ -28,6 +28,13 @@ impl Conformance {
                 && access(&real.memory, subject) == Access::Write
             {
                 let text = format!("the handoff to {companion} stalled by {due_by_ms} ms, and has no event");
+                return Err(Mismatch { subject: Some(subject.clone()), text });
+            }
+            if let Subject::Account(id) = subject
+                && let Some(session) = self.model.overdue_session(id, due_by_ms)
+                && access(&real.memory, subject) == Access::Write
+            {
+                let text = format!("session {session} is live, although its lifetime ended by {due_by_ms} ms");
                 return Err(Mismatch { subject: Some(subject.clone()), text });
             }
             let due = match subject {
@@ -76,6 +83,20 @@ impl Conformance {
                 Subject::Ticket(_) | Subject::Directory(_) => None,
             });
         accounts.flat_map(|account| account.sessions.iter().map(|session| (account.id.clone(), session.id))).collect()
+    }
+
+    /// The sessions that are live in the model and have expired in these changes, in the order of each account.
+    pub(super) fn expiries(&self, changes: &[Change]) -> Vec<(AccountId, SessionId)> {
+        let mut found = BTreeSet::new();
+        for change in changes {
+            if let (Key::Tombstone(account, id), Some(Record::Tombstone(tombstone))) = change
+                && tombstone.reason == EndReason::SessionExpired
+                && self.model.accounts.get(account).is_some_and(|it| it.sessions.iter().any(|live| live.id == *id))
+            {
+                found.insert((account, tombstone.set_version, *id));
+            }
+        }
+        found.into_iter().map(|(account, _, id)| (account.clone(), id)).collect()
     }
 
     /// Those of the sessions that have ended.

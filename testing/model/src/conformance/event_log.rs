@@ -3,8 +3,8 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use kindred_core::account::event_log::{AccountEvent, EventBatch, EventPosition};
-use kindred_core::id::ShardId;
+use kindred_core::account::event_log::{AccountEvent, EventBatch, EventKind, EventPosition};
+use kindred_core::id::{AccountId, SessionId, ShardId};
 use kindred_core::state_machine::command::Entry;
 use kindred_core::state_machine::memory::Memory;
 use kindred_core::state_machine::state::{Change, Key, Record};
@@ -20,14 +20,30 @@ pub(super) struct EntryEvents {
     pub(super) expected: RefCell<Vec<AccountEvent>>,
     /// Up to the end of the commands that are being compared.
     pub(super) found: Vec<AccountEvent>,
+    /// The sessions that the current command has expired, if it is a Tick.
+    pub(super) expiries: Vec<(AccountId, SessionId)>,
 }
 
 impl EntryEvents {
-    /// Gives the model the events that it has not announced itself, if the command of `step` may have them.
+    /// Gives the model the events and expiries whose moment a shard may choose, if the command of `step` may have them.
+    /// One that the model refuses shows up as a difference afterwards.
     pub(super) fn accept_optional(&self, model: &mut Model, step: &Step<'_>) {
         let announced = self.expected.borrow().len();
-        for event in self.found.iter().skip(announced) {
-            model.announce_optional(step, &event.account, &event.kind);
+        let mut expired = BTreeMap::<_, Vec<_>>::new();
+        for AccountEvent { account, kind, .. } in self.found.iter().skip(announced) {
+            match kind {
+                EventKind::SessionEnded { session, .. } if self.expiries.contains(&(account.clone(), session.id)) => {
+                    expired.entry(account).or_default().extend(model.expire_session(step, account, session.id));
+                }
+                _ => _ = model.announce_optional(step, account, kind),
+            }
+        }
+        // The entry may record no events.
+        for (account, id) in &self.expiries {
+            expired.entry(account).or_default().extend(model.expire_session(step, account, *id));
+        }
+        for (account, tombstones) in expired {
+            model.finish_expiries(step, account, &tombstones);
         }
     }
 

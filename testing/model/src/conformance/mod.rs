@@ -8,7 +8,8 @@
 //! what the model has. Three things may differ:
 //!
 //! - A shard may redirect any command, which then has no effect.
-//! - A timeout may fire at any time once it is due. So may the event of a stall, or of a repeated typed code.
+//! - A timeout may fire at any time once it is due. So may a session's expiry, and the event of a stall or of a
+//!   repeated typed code.
 //! - A migration converts timestamps to the destination's clock.
 
 mod abstraction;
@@ -135,8 +136,10 @@ impl Conformance {
             let mut subjects = BTreeSet::new();
             events.found = event_batches(&result.changes).flat_map(|batch| batch.events.clone()).collect();
             for position in part.clone() {
-                subjects.extend(abstraction::named_by(&entry.commands[position].command));
-                let live = self.live_sessions(&entry.commands[position].command);
+                let command = &entry.commands[position].command;
+                subjects.extend(abstraction::named_by(command));
+                events.expiries = if *command == Command::Tick { self.expiries(&result.changes) } else { Vec::new() };
+                let live = [self.live_sessions(command), events.expiries.clone()].concat();
                 self.check_command(at, &mut shard, (entry, position), &events, &result.replies[position])
                     .map_err(|mismatch| mismatch.after(at, &entry.commands[position..=position]))?;
                 sign_outs.extend(self.sign_outs(&live));

@@ -15,6 +15,8 @@ pub(super) enum Kind {
     ShardTime,
     /// Like `ShardTime`, but 0 means that there is none.
     Quarantine,
+    /// Like `Quarantine`, but one that has passed must not become 0.
+    Expiry,
     IdleTime,
     /// When a side of a handoff was last heard. A migration may excuse its silence.
     LastHeard,
@@ -61,7 +63,8 @@ impl Shift {
     fn apply(self, kind: Kind, value: u64) -> u64 {
         match kind {
             Kind::Unspecified => value,
-            Kind::Quarantine if value == 0 => 0,
+            Kind::Quarantine | Kind::Expiry if value == 0 => 0,
+            Kind::Expiry => value.saturating_add_signed(self.time_ms).max(1),
             Kind::IdleTime => value.saturating_add_signed(self.idle_ms).min(self.idle_now_ms),
             _ => value.saturating_add_signed(self.time_ms),
         }
@@ -150,6 +153,7 @@ impl Times for Session {
     fn visit(&mut self, visitor: &mut Visitor<'_>) {
         visitor(Kind::ShardTime, &mut self.linked_at_ms);
         visitor(Kind::Quarantine, &mut self.quarantine_until_ms);
+        visitor(Kind::Expiry, &mut self.expires_at_ms);
         visitor(Kind::IdleTime, &mut self.activity.seen_ms);
         visitor(Kind::IdleTime, &mut self.activity.warned_ms);
         visitor(Kind::Unspecified, &mut self.status_index);

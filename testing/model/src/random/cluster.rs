@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kindred_core::id::{AccountId, RegionIndex, RequestId, ShardId};
 use kindred_core::limits::SILENCE_MS;
 use kindred_core::migration::account::{MoveStep, StepTarget, pending_steps};
-use kindred_core::model::{DirectoryState, TicketOutcome, TicketState};
+use kindred_core::model::{DirectoryState, Method, TicketOutcome, TicketState};
 use kindred_core::state_machine::command::{Command, Entry, Invocation, Principal};
 use kindred_core::state_machine::memory::Memory;
 use kindred_core::state_machine::outcome::{Effect, Outcome, Reply, SweepResult};
@@ -18,7 +18,7 @@ use crate::conformance::{Conformance, Position, RealShard, command_name, event_b
 
 pub const DIRECTORY: ShardId = ShardId(1);
 pub const REGIONS: [RegionIndex; 2] = [RegionIndex(0), RegionIndex(1)];
-const DAY_MS: u64 = 86_400_000;
+pub const DAY_MS: u64 = 86_400_000;
 
 pub fn shard_of(region: RegionIndex) -> ShardId {
     ShardId(100 * (u32::from(region.0) + 1))
@@ -32,7 +32,7 @@ pub struct Cluster {
     has_events: bool,
     /// How often each group of an account's commands is drawn. A run that favours one group gets deep into its rules.
     pub weights: [u32; 5],
-    /// Each kind of result so far, as `command:result` or `event:kind`.
+    /// Each kind of result so far, as `command:result`, `event:kind` or `ended:reason`.
     pub results: BTreeSet<String>,
     conformance: Conformance,
     log_index: u64,
@@ -216,6 +216,10 @@ impl Cluster {
                     result_name(reply, &invocation.command)
                 ));
             }
+            self.results.extend(result.changes.iter().filter_map(|(_, record)| match record {
+                Some(Record::Tombstone(tombstone)) => Some(format!("ended:{:?}", tombstone.reason)),
+                _ => None,
+            }));
             let events = event_batches(&result.changes).flat_map(|batch| &batch.events);
             self.results.extend(events.map(|event| format!("event:{}", first_word(&format!("{:?}", event.kind)))));
         }
@@ -263,11 +267,15 @@ fn result_name(reply: &Reply, command: &Command) -> String {
             format!("{:?}", results.iter().find(|it| **it != SweepResult::Nothing)).replace("Some(", "")
         }
         Ok(Outcome::Ticket(ticket)) => match (&ticket.state, command) {
+            (TicketState::Linked { .. }, Command::Approve { .. }) if ticket.method == Method::UnboundCode => {
+                "LinkedByUnboundCode".into()
+            }
             (TicketState::Linked { .. }, Command::Approve { .. }) => "Linked".into(),
             (TicketState::Approved { .. }, Command::Approve { .. }) => "Approved".into(),
             _ => "Ticket".into(),
         },
         Ok(Outcome::Registered { set_version: 2.., .. }) => "RegisteredAgain".into(),
+        Ok(Outcome::Session(session)) if session.joined && session.seq == 1 => "FirstSession".into(),
         Ok(Outcome::AccountRecovery(None)) => "NoRecovery".into(),
         Ok(outcome) => format!("{outcome:?}"),
     };

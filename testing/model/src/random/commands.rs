@@ -3,12 +3,15 @@
 use kindred_core::account::access::Login;
 use kindred_core::account::account_recovery::AccountRecoveryStep;
 use kindred_core::account::event_log::WebhookProgress;
+use kindred_core::account::join::Join;
 use kindred_core::account::suspension::SignedUnlink;
 use kindred_core::code::MatchNumber;
 use kindred_core::crypto::canonical::sha256;
 use kindred_core::crypto::ticket_keys::TicketKeys;
 use kindred_core::handoff::{HandoffStep, Manifest, Report, Timeouts};
-use kindred_core::id::{AccountId, ClaimId, PublicKey, RequestId, SessionId, ShardId, Signature, Slot, TicketId};
+use kindred_core::id::{
+    AccountId, ClaimId, PublicKey, RegionIndex, RequestId, SessionId, ShardId, Signature, Slot, TicketId,
+};
 use kindred_core::linking::terms::{StepUp, TicketTerms};
 use kindred_core::model::{
     Account, Approval, ApprovalKind, Device, Method, Requester, RequesterContext, Role, Scan, Ticket, TicketState,
@@ -22,14 +25,17 @@ use rand::distr::Distribution as _;
 use rand::distr::weighted::WeightedIndex;
 use rand::seq::IteratorRandom as _;
 
-use super::cluster::{Cluster, DIRECTORY, REGIONS, shard_of};
+use super::cluster::{Cluster, DAY_MS, DIRECTORY, REGIONS, shard_of};
 
 const ENVELOPE: &[u8] = b"sealed for the companion";
 
 impl Cluster {
     /// `None` if the state allows no command of the kind that was drawn.
     pub fn send_random_command(&mut self) -> Option<()> {
-        match self.rng.random_range(0..106) {
+        match self.rng.random_range(0..113) {
+            106..110 => self.join(),
+            110 => self.set_name(),
+            111..113 => self.tick(),
             104..106 => self.revoke_access(),
             100..103 => self.register_again(),
             103 => self.save_webhook(),
@@ -74,11 +80,7 @@ impl Cluster {
             bundle.account.id = account;
             self.send(shard_of(home), operator(), Command::Install { bundle: Box::new(bundle), claim, home });
         } else {
-            let device_key = self.key();
-            let device = self.device();
-            let signer = self.signed_by(device_key);
-            let login = self.login(&account);
-            self.send(shard_of(home), signer, Command::Register { account, claim, home, device_key, device, login });
+            self.create(account, claim, home);
         }
         Some(())
     }
@@ -91,15 +93,71 @@ impl Cluster {
         let claim = ClaimId::after_deletion(deletion.set_version - u64::from(self.rarely()));
         let entry = self.memory(DIRECTORY).records.get(&Key::Directory(account.clone()));
         if matches!(entry, Some(Record::Directory(entry)) if entry.claim == claim) {
-            let device_key = self.key();
-            let device = self.device();
-            let signer = self.signed_by(device_key);
-            let login = self.login(&account);
-            self.send(shard_of(home), signer, Command::Register { account, claim, home, device_key, device, login });
+            self.create(account, claim, home);
         } else {
             self.send(DIRECTORY, Principal::Cluster, Command::Claim { account, claim, home });
         }
         Some(())
+    }
+
+    /// Sends the first login of a claimed id, from a phone or from a device that joins.
+    fn create(&mut self, account: AccountId, claim: ClaimId, home: RegionIndex) {
+        if self.is_version_4() && self.rng.random_bool(0.25) {
+            return self.send_join(account, Some(claim), home);
+        }
+        let device_key = self.key();
+        let device = self.device();
+        let signer = self.signed_by(device_key);
+        let login = self.login(&account);
+        self.send(shard_of(home), signer, Command::Register { account, claim, home, device_key, device, login });
+    }
+
+    fn join(&mut self) -> Option<()> {
+        self.is_version_4().then_some(())?;
+        let (_, account) = self.account()?;
+        self.send_join(account.id, None, account.home);
+        Some(())
+    }
+
+    fn send_join(&mut self, account: AccountId, claim: Option<ClaimId>, home: RegionIndex) {
+        let join = Join {
+            login: self.login(&account),
+            account,
+            claim,
+            home,
+            device_key: self.key(),
+            device: self.device(),
+            session_lifetime_ms: self.lifetime_ms(0.5),
+            needs_approval: self.rng.random_bool(0.25),
+            needs_primary: self.rarely(),
+            companions_max: self.rarely().then(|| self.pick([0, 2])),
+        };
+        let signer = self.signed_by(join.device_key);
+        self.send(shard_of(home), signer, Command::Join(Box::new(join)));
+    }
+
+    /// `share` is the probability that there is one.
+    fn lifetime_ms(&mut self, share: f64) -> u64 {
+        match self.is_version_4() && self.rng.random_bool(share) {
+            true if self.rarely() => self.pick([999, 365 * DAY_MS + 1, u64::MAX]),
+            true => self.pick([1_000, 8_000, 60_000, 2 * DAY_MS, 365 * DAY_MS]),
+            false => 0,
+        }
+    }
+
+    fn set_name(&mut self) -> Option<()> {
+        self.is_version_4().then_some(())?;
+        let (shard, of) = self.account()?;
+        let caller = if self.rng.random_bool(0.8) { operator() } else { self.caller(shard, &of) };
+        let name = self.pick(["", "Ann", "é", "A\nB", "\u{202E}nnA", "\u{2066}"]).repeat(self.pick([1, 1, 128, 129]));
+        self.send(shard, caller, Command::SetName { account: of.id, name });
+        Some(())
+    }
+
+    /// Lets sessions expire between the other commands.
+    fn tick(&mut self) -> Option<()> {
+        let shard = shard_of(self.pick(REGIONS));
+        self.is_version_4().then(|| self.send(shard, Principal::Cluster, Command::Tick))
     }
 
     /// Wall clocks are random here, so a login of the middle age is revoked about half of the time.
@@ -150,6 +208,7 @@ impl Cluster {
         let ticket = TicketId::compose(region, Slot::of(device_key.as_bytes()), &device_key, &request);
         let method = match self.rng.random_bool(0.25) {
             true => Method::Code { account: self.account()?.1.id, wrong_tries: 0 },
+            false if self.is_version_4() && self.rng.random_bool(0.2) => Method::UnboundCode,
             false => Method::Qr,
         };
         let terms = self.is_compact.then(|| TicketTerms {
@@ -165,8 +224,17 @@ impl Cluster {
         let place = ["", "Ghent", "Lyon"][usize::from(request.0[0]) % 3].to_owned();
         let context = (self.is_compact && !place.is_empty())
             .then(|| Box::new(RequesterContext { place, ..RequesterContext::default() }));
-        let command =
-            Command::Open { ticket, device_key, method, requester, key: None, terms, code_digest: None, context };
+        let command = Command::Open {
+            ticket,
+            device_key,
+            method,
+            requester,
+            key: None,
+            terms,
+            code_digest: None,
+            context,
+            session_lifetime_ms: self.lifetime_ms(0.15),
+        };
         let principal = self.signed_by(device_key);
         self.submit(shard_of(region), Invocation { request, policy_version: 0, principal, command });
         Some(())
@@ -257,7 +325,8 @@ impl Cluster {
             7..15 => number = None,
             _ => {}
         }
-        Command::Approve { ticket: ticket.id, approval, envelope: ENVELOPE.to_vec(), number }
+        let session_lifetime_ms = self.lifetime_ms(0.15);
+        Command::Approve { ticket: ticket.id, approval, envelope: ENVELOPE.to_vec(), number, session_lifetime_ms }
     }
 
     fn sign_out(&mut self, shard: ShardId, of: &Account) -> (Principal, Command) {

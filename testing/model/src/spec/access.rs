@@ -1,5 +1,5 @@
 //! Once an operator has revoked an id, no earlier login registers or recovers it, whether its account exists, was
-//! deleted or never existed (I47). Every rule that gives an id a primary for a login calls [`require_later_login`].
+//! deleted or never existed (I47). Every rule that gives an id a session for a login calls [`require_later_login`].
 
 use kindred_core::id::{AccountId, ClaimId, RegionIndex};
 use kindred_core::model::{DirectoryEntry, DirectoryState, EndReason, Rejection, Role};

@@ -33,10 +33,13 @@ pub struct Account {
     pub companion_limit: u32,
     pub locked_at_ms: Option<u64>,
     pub recovery: Option<AccountRecovery>,
-    /// The primary was signed out on purpose, and has no successor yet.
+    /// A join created the account or its primary was signed out on purpose, and it has had no primary since.
     pub awaits_primary: bool,
     /// When an operator last signed out all sessions, or 0.
     pub logins_revoked_wall_ms: u64,
+    /// When a session last ended other than by its lifetime, or 0. No earlier login can join.
+    pub signed_out_wall_ms: u64,
+    pub name: String,
 
     /// The live sessions, oldest first.
     pub sessions: Vec<Session>,
@@ -104,6 +107,8 @@ impl Account {
             recovery: None,
             awaits_primary: false,
             logins_revoked_wall_ms: 0,
+            signed_out_wall_ms: 0,
+            name: String::new(),
             sessions: Vec::new(),
             ended: BTreeMap::new(),
             ended_keys: BTreeMap::new(),
@@ -139,6 +144,9 @@ impl Account {
             activity: seen_now(step),
             status_index: 0,
             connection: None,
+            joined: false,
+            lifetime_ms: 0,
+            expires_at_ms: 0,
         }
     }
 
@@ -178,6 +186,9 @@ impl Account {
     fn end(&mut self, step: &Step<'_>, cause: &Cause, id: SessionId, reason: EndReason) -> Option<Tombstone> {
         let session = self.sessions.remove(self.sessions.iter().position(|session| session.id == id)?);
         self.ended_keys.insert(hashes::ended_key(&self.id, &session.device_key), id);
+        if step.is_version_4 && reason != EndReason::SessionExpired {
+            self.signed_out_wall_ms = step.wall_ms;
+        }
         let tombstone = Tombstone {
             session,
             reason,

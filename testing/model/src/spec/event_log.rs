@@ -133,5 +133,11 @@ pub(super) fn save_webhook(step: &mut Step<'_>, name: &str, progress: &WebhookPr
 }
 
 fn summary(session: &Session) -> SessionSummary {
-    SessionSummary { id: session.id, role: session.role, device: session.device.clone() }
+    SessionSummary {
+        id: session.id,
+        role: session.role,
+        device: session.device.clone(),
+        joined: session.joined,
+        lifetime_ms: session.lifetime_ms,
+    }
 }

@@ -45,7 +45,7 @@ fn number_of(reason: EndReason) -> u64 {
     match reason {
         EndReason::UserUnlinkedFromPrimary => 1,
         EndReason::UserUnlinkedFromSibling => 2,
-        EndReason::SelfLogout => 3,
+        EndReason::SelfLogout | EndReason::SessionExpired => 3,
         EndReason::LogoutOthers => 4,
         EndReason::ReplacedByLink => 5,
         EndReason::PrimaryReplaced => 6,

@@ -9,6 +9,7 @@ use kindred_core::state_machine::command::{Command, Decision};
 use kindred_core::state_machine::outcome::{Outcome, Reply};
 
 use super::account::Cause;
+use super::lifetime::{grantable_ms, shorter, with_lifetime};
 use super::permissions::may_end;
 use super::time::{DAY_MS, Retention};
 use super::{Account, Ended, Model, Status, Step, hashes, require};
@@ -26,6 +27,8 @@ struct Link<'a> {
     approver_key: Option<PublicKey>,
     /// The limit in the ticket's linking policy.
     companions_max: Option<u32>,
+    /// The shorter of those that the requester and the approver asked for.
+    lifetime_ms: u64,
     cause: Cause,
 }
 
@@ -60,6 +63,7 @@ impl Account {
             policy_version: link.cause.policy_version,
             ..self.new_session(step, Role::Companion, key, link.device)
         };
+        let session = with_lifetime(session, shorter(link.lifetime_ms, grantable_ms(approver, step.now())));
         let version_before = self.set_version;
         let sessions_before = self.ids(|_| true);
         let ends = replaced.map(|id| (id, EndReason::ReplacedByLink));
@@ -101,7 +105,9 @@ impl Model {
         }
         let account = self.account(id);
         let outcome = match &step.invocation.command {
-            Command::Link { device_key, device, approval, approver_key, companions_max, .. } => {
+            Command::Link {
+                device_key, device, approval, approver_key, companions_max, session_lifetime_ms, ..
+            } => {
                 let link = Link {
                     ticket: *ticket,
                     key: *device_key,
@@ -109,6 +115,7 @@ impl Model {
                     approval,
                     approver_key: *approver_key,
                     companions_max: *companions_max,
+                    lifetime_ms: *session_lifetime_ms,
                     cause: Cause { actor: Actor::Session(approval.approver), ..step.cause() },
                 };
                 account.link(step, &link).map(TicketOutcome::Linked)
@@ -144,6 +151,7 @@ impl Model {
             approval,
             approver_key: Some(scan.approver_key),
             companions_max: terms.and_then(|terms| terms.companions_max),
+            lifetime_ms: ticket.session_lifetime_ms,
             cause: Cause {
                 actor: Actor::Session(approval.approver),
                 request: RequestId(ticket.id.0),

@@ -70,6 +70,16 @@ impl Account {
 }
 
 impl Model {
+    /// No device can name its account, and a name cannot break or reorder the text around it (I53).
+    pub(super) fn set_name(&mut self, step: &Step<'_>, id: &AccountId, name: &str) -> Reply {
+        let account = self.live(id)?;
+        require(matches!(account.caller(&step.invocation.principal)?, Caller::Operator), Rejection::CallerNotAllowed)?;
+        let is_unsafe = |it: char| it.is_control() || matches!(it, '\u{2028}'..='\u{202E}' | '\u{2066}'..='\u{2069}');
+        require(name.len() <= 256 && !name.contains(is_unsafe), Rejection::InvalidRequest("account_name"))?;
+        account.name = name.into();
+        Ok(Outcome::Done)
+    }
+
     /// A new connection replaces the session's current one, which cannot then be resumed (I21). `continues` is 0 for a
     /// new connection.
     pub(super) fn connect(

@@ -7,6 +7,8 @@
 //! |---|---|
 //! | `account` | An account's state, and the one way in which its session set changes |
 //! | `registration` | Creating an account, also under a deleted id |
+//! | `join` | Adding a companion by a login |
+//! | `lifetime` | Sessions that end by themselves |
 //! | `access` | Voiding an id's earlier logins |
 //! | `permissions` | Who may do what |
 //! | `sign_out` | Every command that ends a session by name |
@@ -31,6 +33,8 @@ mod directory;
 mod event_log;
 mod handoff;
 mod hashes;
+mod join;
+mod lifetime;
 mod link;
 mod manage;
 mod permissions;
@@ -152,6 +156,7 @@ impl Model {
 
             C::Register { account, claim, device_key, device, login, .. } =>
                 self.account(account).register(step, *claim, *device_key, device, *login),
+            C::Join(join) => self.join(step, join),
             C::RevokeAccess { account, end_companions, set_version } =>
                 self.revoke_access(step, account, *end_companions, *set_version),
             C::RevokeUnclaimed { account } => self.revoke_unclaimed(step, account),
@@ -160,8 +165,8 @@ impl Model {
             C::Open { ticket, .. } => self.pairing(ticket).open(step),
             C::Scan { ticket, scan } => self.pairing(ticket).scan(step, scan),
             C::ScanCode { ticket, scan, is_correct, .. } => self.pairing(ticket).type_code(step, scan, *is_correct),
-            C::Approve { ticket, approval, envelope, number } =>
-                self.approve(step, ticket, approval, envelope, *number),
+            C::Approve { ticket, approval, envelope, number, session_lifetime_ms } =>
+                self.approve(step, ticket, approval, envelope, *number, *session_lifetime_ms),
             C::Deny { ticket } => self.pairing(ticket).deny(step),
             C::Cancel { ticket } => self.pairing(ticket).cancel(step),
             C::Expire { tickets } => self.expire(step, tickets),
@@ -182,6 +187,7 @@ impl Model {
             C::AccountRecovery { account, step: what } => self.live(account)?.recover(step, what),
 
             C::SetLimit { account, limit } => self.live(account)?.set_limit(step, *limit),
+            C::SetName { account, name } => self.set_name(step, account, name),
             C::Lock { account, locked } => self.live(account)?.lock(step, *locked),
             C::Pin { account, session, pinned } => self.live(account)?.pin(step, *session, *pinned),
             C::RotateDeviceKey { account, session, device_key } =>

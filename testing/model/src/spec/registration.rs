@@ -28,7 +28,6 @@ pub(super) fn epoch_after(set_version: u64) -> u64 {
 }
 
 impl Account {
-    /// The claim must name the id's latest deletion, if it has one.
     pub(super) fn register(
         &mut self,
         step: &Step<'_>,
@@ -38,28 +37,47 @@ impl Account {
         login: Login,
     ) -> Reply {
         require(step.invocation.principal == Principal::Key(key), Rejection::ProofInvalid)?;
-        let deletion = match (self.status, deletion_before(claim)) {
-            (Status::Unregistered, None) => None,
-            (Status::Deleted(deletion), Some(named)) if named == deletion.set_version => Some(deletion),
-            _ => return Err(Rejection::AccountExists),
-        };
-        let revoked_ms =
-            if self.logins_revoked_wall_ms > 0 { self.logins_revoked_wall_ms } else { login.revoked_wall_ms };
-        require_later_login(step, login.age_ms, revoked_ms)?;
-        self.logins_revoked_wall_ms = revoked_ms;
-        let base = incarnation_base(step.log_index);
-        match deletion {
-            Some(deletion) => succeed(self, deletion, base),
-            None => (self.home_epoch, self.auth_epoch, self.next_seq, self.set_version) = (1, base + 1, base + 1, base),
-        }
-        (self.status, self.claim, self.registered_at_ms, self.home) =
-            (Status::Live, claim, step.now(), step.shard.region);
-        (self.companion_limit, self.set_digest) = (COMPANION_LIMIT_DEFAULT, hashes::first_set_digest(&self.id));
+        create(self, step, claim, login)?;
         let primary = self.new_session(step, Role::Primary, key, device);
         let session = primary.id;
         self.change_set(step, &step.cause(), Some(primary), &[]);
         Ok(Outcome::Registered { session, set_version: self.set_version })
     }
+}
+
+/// A claim must name the id's latest deletion, if it has one.
+pub(super) fn named_deletion(account: &Account, claim: ClaimId) -> Result<Option<Deletion>, Rejection> {
+    match (account.status, deletion_before(claim)) {
+        (Status::Unregistered, None) => Ok(None),
+        (Status::Deleted(deletion), Some(named)) if named == deletion.set_version => Ok(Some(deletion)),
+        _ => Err(Rejection::AccountExists),
+    }
+}
+
+/// Makes the account live, as yet without a session.
+pub(super) fn create(account: &mut Account, step: &Step<'_>, claim: ClaimId, login: Login) -> Result<(), Rejection> {
+    let deletion = named_deletion(account, claim)?;
+    let revoked_ms =
+        if account.logins_revoked_wall_ms > 0 { account.logins_revoked_wall_ms } else { login.revoked_wall_ms };
+    require_later_login(step, login.age_ms, revoked_ms)?;
+    account.logins_revoked_wall_ms = revoked_ms;
+    let base = incarnation_base(step.log_index);
+    match deletion {
+        Some(deletion) => succeed(account, deletion, base),
+        None => {
+            account.home_epoch = 1;
+            account.auth_epoch = base + 1;
+            account.next_seq = base + 1;
+            account.set_version = base;
+        }
+    }
+    account.status = Status::Live;
+    account.claim = claim;
+    account.registered_at_ms = step.now();
+    account.home = step.shard.region;
+    account.companion_limit = COMPANION_LIMIT_DEFAULT;
+    account.set_digest = hashes::first_set_digest(&account.id);
+    Ok(())
 }
 
 /// Erases what is left about the old devices, and catches up with the disaster recoveries since the deletion.

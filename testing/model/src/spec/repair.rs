@@ -72,6 +72,7 @@ impl Account {
         let session_here = |session: &Session| Session {
             linked_at_ms: here(session.linked_at_ms),
             quarantine_until_ms: if session.quarantine_until_ms == 0 { 0 } else { here(session.quarantine_until_ms) },
+            expires_at_ms: if session.expires_at_ms == 0 { 0 } else { here(session.expires_at_ms).max(1) },
             status_index: 0,
             ..session.clone()
         };
@@ -81,6 +82,10 @@ impl Account {
         (self.registered_at_ms, self.locked_at_ms) = (here(from.registered_at_ms), from.locked_at_ms.map(here));
         (self.next_seq, self.set_version) = (base + from.next_session_seq, base + from.set_version);
         self.set_digest = from.set_digest;
+        self.name.clone_from(&from.name);
+        let sign_outs =
+            bundle.tombstones.iter().filter(|it| step.is_version_4 && it.reason != EndReason::SessionExpired);
+        self.signed_out_wall_ms = sign_outs.map(|it| it.wall_ms).max().unwrap_or(0);
         for session in &from.sessions {
             let activity = Activity { seen_wall_ms: session.activity.seen_wall_ms, ..seen_now(step) };
             self.sessions.push(Session { activity, connection: None, ..session_here(session) });

@@ -112,6 +112,7 @@ fn request(invocation: &Invocation) -> Option<(Subject, Command)> {
         C::AccountRecovery { step: AccountRecoveryStep::Complete { .. }, .. } => return None,
         C::Register { account, .. }
         | C::SetLimit { account, .. }
+        | C::SetName { account, .. }
         | C::Unlink { account, .. }
         | C::UnlinkOthers { account, .. }
         | C::SignOutPrimary { account, .. }

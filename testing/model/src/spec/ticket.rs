@@ -14,6 +14,7 @@ use kindred_core::model::{Approval, Method, Rejection, Scan, Ticket, TicketOutco
 use kindred_core::state_machine::command::{Command, Principal};
 use kindred_core::state_machine::outcome::{Outcome, Reply};
 
+use super::lifetime::{require_lifetime, shorter};
 use super::time::{DAY_MS, Retention};
 use super::{Model, Replies, Step, Subject, hashes, require};
 
@@ -38,14 +39,17 @@ pub struct Pairing {
 
 impl Pairing {
     pub(super) fn open(&mut self, step: &Step<'_>) -> Reply {
-        let Command::Open { ticket: id, device_key, method, requester, key, terms, context, .. } =
-            &step.invocation.command
+        let Command::Open {
+            ticket: id, device_key, method, requester, key, terms, context, session_lifetime_ms, ..
+        } = &step.invocation.command
         else {
             return self.reply();
         };
         require(step.invocation.principal == Principal::Key(*device_key), Rejection::ProofInvalid)?;
+        require_lifetime(*session_lifetime_ms)?;
         let (method, default_ttl_ms) = match method {
             Method::Qr => (Method::Qr, QR_TTL_MS),
+            Method::UnboundCode => (Method::UnboundCode, CODE_TTL_MS),
             Method::Code { account, .. } => (Method::Code { account: account.clone(), wrong_tries: 0 }, CODE_TTL_MS),
         };
         self.ticket.get_or_insert(Ticket {
@@ -60,6 +64,7 @@ impl Pairing {
             terms: terms.clone(),
             opened_at_ms: step.now(),
             deadline_ms: step.now() + terms.as_ref().map_or(default_ttl_ms, |terms| terms.ttl_ms),
+            session_lifetime_ms: *session_lifetime_ms,
             version: 1,
             state: S::Open,
             replies: step.is_compact.then_some(TicketReplies { inline: Vec::new(), has_overflow: false }),
@@ -67,10 +72,15 @@ impl Pairing {
         self.reply()
     }
 
-    /// The first account to scan keeps the ticket. The companion is warned about any other.
     pub(super) fn scan(&mut self, step: &Step<'_>, scan: &Scan) -> Reply {
         require_scanner(step, scan)?;
-        let ticket = self.ticket.as_mut().filter(|it| it.method == Method::Qr).ok_or(Rejection::TicketNotFound)?;
+        require(self.existing()?.method == Method::Qr, Rejection::TicketNotFound)?;
+        self.bind(step, scan)
+    }
+
+    /// The first account to scan keeps the ticket. The companion is warned about any other.
+    fn bind(&mut self, step: &Step<'_>, scan: &Scan) -> Reply {
+        let ticket = self.ticket.as_mut().ok_or(Rejection::TicketNotFound)?;
         if matches!(&ticket.state, S::Scanned(first) if first.account != scan.account) {
             ticket.version += u64::from(!std::mem::replace(&mut ticket.contested, true));
             return Err(Rejection::TicketAlreadyUsed);
@@ -79,14 +89,16 @@ impl Pairing {
         self.advance(step.now(), S::Scanned(Scan { scanned_at_ms: step.now(), ..scan.clone() }))
     }
 
-    /// Only the account that the companion named can type its code, and a few wrong codes lock the ticket.
+    /// Only the account that the companion named can type its code, and a few wrong codes lock the ticket. If it
+    /// named none, the code works like a QR code, and a wrong one changes nothing (I54).
     pub(super) fn type_code(&mut self, step: &Step<'_>, scan: &Scan, is_correct: bool) -> Reply {
         require_scanner(step, scan)?;
         let ticket = self.ticket.as_mut().ok_or(Rejection::TicketNotFound)?;
         let waiting = require_waiting(ticket, step.now());
         let wrong_tries = match &mut ticket.method {
             Method::Code { account, wrong_tries } if *account == scan.account => wrong_tries,
-            Method::Code { .. } | Method::Qr => return Err(Rejection::TicketNotFound),
+            Method::UnboundCode if is_correct => return self.bind(step, scan),
+            Method::Code { .. } | Method::UnboundCode | Method::Qr => return Err(Rejection::TicketNotFound),
         };
         match waiting {
             // A wrong code may have reached a stranger's ticket, whose fate is no answer to it.
@@ -162,12 +174,15 @@ impl Model {
         approval: &Approval,
         envelope: &[u8],
         number: Option<MatchNumber>,
+        lifetime_ms: u64,
     ) -> Reply {
         let ticket = self.pairing(id).existing()?.clone();
+        let session_lifetime_ms = shorter(ticket.session_lifetime_ms, lifetime_ms);
         let scan = match &ticket.state {
             S::Scanned(scan) => scan,
             S::Approved { scan, approval: first, .. }
-                if as_signed(first, Some(scan.approver_key)) == as_signed(approval, Some(scan.approver_key)) =>
+                if as_signed(first, Some(scan.approver_key)) == as_signed(approval, Some(scan.approver_key))
+                    && session_lifetime_ms == ticket.session_lifetime_ms =>
             {
                 return self.pairing(id).reply();
             }
@@ -186,7 +201,9 @@ impl Model {
             None => !needs_number(&ticket, scan),
         };
         require(is_matched, Rejection::StepUpRequired)?;
+        require_lifetime(lifetime_ms)?;
 
+        let ticket = self.pairing(id).ticket.insert(Ticket { session_lifetime_ms, ..ticket.clone() }).clone();
         let state = match self.decide_at_once(step, &ticket, scan, approval) {
             Some(outcome) => settled(scan, envelope, outcome),
             None => S::Approved {

@@ -1,6 +1,7 @@
 //! Shard time, and all that happens without a command because it passes.
 //!
-//! A [`Timeout`] may fire at any moment once it is due, and never before (I18, I33). None of them ends a session.
+//! A [`Timeout`] may fire at any moment once it is due, and never before (I18, I33). None of them ends a session:
+//! [`super::lifetime`] has that rule, because an expiry also has events and a place in the log.
 
 use std::fmt;
 

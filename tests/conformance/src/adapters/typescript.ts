@@ -8,6 +8,8 @@ export let device: Kindred;
 let scanned: ScannedRequest;
 
 const write = (line: object) => console.log(JSON.stringify(line));
+const show = (text: string) => write({ show: text });
+const toHex = (value: Uint8Array) => Buffer.from(value).toString('hex');
 const bytes = (hex: string) => Buffer.from(hex, 'hex');
 
 export const operations: { [O in Operation]: (request: Request<O> & { timeoutMs: number }) => Promise<Reply<O>> } = {
@@ -52,6 +54,24 @@ export const operations: { [O in Operation]: (request: Request<O> & { timeoutMs:
     const manifest = { chunks, totalBytes, references: references.map(bytes) };
     await device.handoff.send(session, { manifest, timeoutMs, sendChunk: (index) => sent.push(index) });
     return { sent };
+  },
+  async link({ account, timeoutMs }) {
+    const { id, envelope } = await device.link({ account, timeoutMs, onQr: show, onCode: show, onNumber: show });
+    return { session: id, envelope: envelope && toHex(envelope) };
+  },
+  async cancelLink({ timeoutMs }) {
+    await device.cancelLink({ timeoutMs });
+  },
+  async join({ account, timeoutMs }) {
+    return { session: (await device.join({ account, timeoutMs, onCode: show })).id };
+  },
+  async receive({ timeoutMs }) {
+    const received: number[] = [];
+    const { manifest } = await device.handoff.receive({ timeoutMs, receiveChunk: (index) => received.push(index) });
+    return { received, references: manifest.references.map(toHex) };
+  },
+  async skip({ timeoutMs }) {
+    await device.handoff.skip({ timeoutMs });
   },
   async status({ timeoutMs }) {
     return { condition: (await device.status({ timeoutMs })).condition };

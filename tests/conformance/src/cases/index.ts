@@ -1,4 +1,5 @@
 import type { Case } from '../harness/scene.js';
+import { COMPANION_CASES } from './companion.js';
 import { CREDENTIAL_CASES } from './credentials.js';
 import { INTERRUPTION_CASES } from './interruptions.js';
 import { LIFECYCLE_FLOWS } from './lifecycle.js';
@@ -14,5 +15,6 @@ export const CASES: Case[] = [
   ...NONCE_CASES,
   ...RETRY_CASES,
   ...CREDENTIAL_CASES,
+  ...COMPANION_CASES,
   ...INTERRUPTION_CASES,
 ];

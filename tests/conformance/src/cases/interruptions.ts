@@ -4,6 +4,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { DescMethod } from '@bufbuild/protobuf';
 import { Account } from '#proto/account/v1/account_pb.js';
 import { Lifecycle } from '#proto/account/v1/lifecycle_pb.js';
+import { Logins } from '#proto/account/v1/logins_pb.js';
 import { AccountRecovery } from '#proto/account/v1/recovery_pb.js';
 import { Handoff } from '#proto/handoff/v1/handoff_pb.js';
 import { Pairing } from '#proto/pairing/v1/pairing_pb.js';
@@ -24,10 +25,10 @@ const { scanTicket, approveTicket, denyTicket } = Pairing.method;
 const { signOutPrimary, approveRecovery } = Lifecycle.method;
 
 /** The cluster stores no reply to these. A client may have several such calls at once, each with its own id. */
-const IDEMPOTENT: DescMethod[] = [Session.method.renewToken, completeRecovery];
+const IDEMPOTENT: DescMethod[] = [Session.method.renewToken, completeRecovery, Logins.method.join];
 
 /** Drops the first successful reply to a method, after the cluster has acted on the request. */
-function dropReply({ proxy }: Scene, method: DescMethod, before?: () => Promise<void>): void {
+export function dropReply({ proxy }: Scene, method: DescMethod, before?: () => Promise<void>): void {
   let isDue = true;
   proxy.fault = async (exchange, forward) => {
     const real = await forward();
@@ -39,7 +40,7 @@ function dropReply({ proxy }: Scene, method: DescMethod, before?: () => Promise<
 }
 
 /** The flow makes one such call, and checks that it took effect exactly once. */
-function lostReply(method: DescMethod, flow: Case): Case {
+export function lostReply(method: DescMethod, flow: Case): Case {
   return {
     name: `lost-reply/${method.name}`,
     rule: RULES.retry,
@@ -52,7 +53,7 @@ function lostReply(method: DescMethod, flow: Case): Case {
   };
 }
 
-function crash(method: DescMethod, flow: Pick<Case, 'run'>): Case {
+export function crash(method: DescMethod, flow: Pick<Case, 'run'>): Case {
   return {
     name: `crash/${method.name}`,
     rule: RULES.crash,

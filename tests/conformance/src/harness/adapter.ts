@@ -39,7 +39,7 @@ export class AdapterProcess {
     if (typeof line === 'string') {
       throw violation(`\`${op}\` wrote ${JSON.stringify(text.slice(0, QUOTED_CHARS_MAX))}: ${line}`);
     }
-    if (line.checkCode === undefined) this.#pending = undefined;
+    if (line.checkCode === undefined && line.show === undefined) this.#pending = undefined;
     return line;
   }
 

@@ -2,8 +2,9 @@ import type { Adapter, AdapterProcess } from './adapter.js';
 import type { Line, Operation, Reply, Request } from './protocol.js';
 import { check, checkEqual, RULES } from './rules.js';
 
-export function okOf<O extends Operation>(op: O, { ok, error, advice, checkCode }: Line<O>): Reply<O> {
+export function okOf<O extends Operation>(op: O, { ok, error, advice, checkCode, show }: Line<O>): Reply<O> {
   check(checkCode === undefined, `\`${op}\` waits for a recovery, although it should finish at once`);
+  check(show === undefined, `\`${op}\` shows a code, although it should finish at once`);
   check(error === undefined, `\`${op}\` failed with ${error}${advice ? ` (${advice})` : ''}`);
   return ok;
 }
@@ -37,6 +38,11 @@ export class Client {
   /** Kills the adapter. The call in progress is then repeated in a new process, as its user would. */
   async crash(): Promise<void> {
     await (this.#crash = this.#process?.kill());
+  }
+
+  /** Kills the adapter, and does not repeat its call. `open` starts it again. */
+  async kill(): Promise<void> {
+    await this.#process?.kill();
   }
 
   /** Keeps what is left of a failed case, such as a call or an unread line, from disturbing the next one. */

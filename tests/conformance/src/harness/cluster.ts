@@ -50,7 +50,7 @@ export class Cluster {
   }
 
   static async start(binary: string): Promise<Cluster> {
-    const dev = new Child([binary, 'dev', ...FLAGS], 'TERM');
+    const dev = new Child(['env', 'KINDRED_ACCOUNTS__JOIN=allowed', binary, 'dev', ...FLAGS], 'TERM');
     try {
       const line = await within(START_MS, dev.readLine(), () => new Error(`it was not ready in ${START_MS / 1000} s`));
       if (line === undefined) throw new Error(`it ended with ${await dev.stop()}`);

@@ -19,6 +19,11 @@ interface Operations {
   objectToRecovery: [NoFields, void];
   deleteAccount: [NoFields, void];
   handoff: [{ session: string; chunks: number; totalBytes: number; references: string[] }, { sent: number[] }];
+  link: [{ account?: string }, { session: string; envelope?: string }];
+  cancelLink: [NoFields, void];
+  join: [{ account: string }, { session: string }];
+  receive: [NoFields, { received: number[]; references: string[] }];
+  skip: [NoFields, void];
   status: [NoFields, { condition: string }];
 }
 
@@ -26,16 +31,20 @@ export type Operation = keyof Operations;
 export type Request<O extends Operation> = Operations[O][0] & { timeoutMs?: number };
 export type Reply<O extends Operation> = Operations[O][1];
 
-/** One line of an adapter's output. It has exactly one of `ok`, `error` and `checkCode`. */
+/** One line of an adapter's output. It has exactly one of `ok`, `error`, `checkCode` and `show`. */
 export interface Line<O extends Operation = Operation> {
   ok?: Reply<O>;
   error?: string;
   advice?: string;
   checkCode?: string;
+  show?: string;
 }
 
 const REQUIRED: { [O in Operation]?: Record<string, 'string' | 'array'> } = {
   signIn: { session: 'string' },
+  link: { session: 'string' },
+  join: { session: 'string' },
+  receive: { received: 'array', references: 'array' },
   scan: { name: 'string' },
   approve: { session: 'string' },
   list: { sessions: 'array' },
@@ -54,9 +63,9 @@ export function parseLine<O extends Operation>(op: O, text: string): Line<O> | s
   } catch {
     return 'it is not JSON; write logs to stderr';
   }
-  const present = ['ok', 'error', 'checkCode'].filter((name) => line?.[name] !== undefined);
+  const present = ['ok', 'error', 'checkCode', 'show'].filter((name) => line?.[name] !== undefined);
   const [kind] = present;
-  if (!line || !kind || present.length > 1) return 'it must have exactly one of `ok`, `error` and `checkCode`';
+  if (!line || !kind || present.length > 1) return 'it must have exactly one of `ok`, `error`, `checkCode` and `show`';
   if (kind !== 'ok') return typeof line[kind] === 'string' ? line : `\`${kind}\` must be a string`;
   if (typeOf(line.ok) !== 'object') return '`ok` must be an object';
   const fields = line.ok as Record<string, unknown>;

@@ -11,6 +11,9 @@ const service = (file: string, text: string): Rule => ({ source: `proto/kindred/
 export const RULES = {
   adapter: { source: 'tests/conformance/README.md#the-adapter', text: 'An adapter answers each request as specified.' },
   link: encoding('link-a-device', 'The primary registers, scans a ticket, and approves or denies it.'),
+  companion: encoding('link-a-device', 'A companion opens a ticket, and watches it to its outcome.'),
+  resume: encoding('link-a-device', 'Store the ticket before showing its code, and watch it again after a restart.'),
+  join: encoding('join-by-login', 'Join adds a companion, and a repeat with the same key returns the same session.'),
   cluster: encoding('link-a-device', 'Store the cluster id, and sign for no other.'),
   credentials: encoding('link-a-device', 'Discard credentials on SIGNED_OUT with a tombstone, and only then.'),
   proof: encoding('device-proof', "A proof signs the canonical bytes of its nine fields and the method's arguments."),
@@ -36,6 +39,7 @@ export const RULES = {
   recovery: service('account/v1/recovery.proto', 'A new phone takes over unless a device objects.'),
   deletion: service('account/v1/account.proto', 'Delete ends all sessions and erases the account.'),
   handoff: service('handoff/v1/handoff.proto', 'The source begins a handoff and reports each chunk in heartbeats.'),
+  receive: service('handoff/v1/handoff.proto', 'The companion acknowledges each chunk, or skips the handoff.'),
   status: service('status/v1/status.proto', "GetSummary reports the service's condition."),
 } satisfies Record<string, Rule>;
 

@@ -13,6 +13,8 @@ export interface Case {
   name: string;
   /** What a failure means, unless a check names another rule. */
   rule: Rule;
+  /** The client's role, if it is not the primary. */
+  role?: 'companion';
   /** Runs after all other cases. */
   killsLeader?: true;
   run(scene: Scene): Promise<unknown>;

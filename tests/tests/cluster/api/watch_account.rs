@@ -107,6 +107,9 @@ fn session(record: &pb::SessionRecord) -> Session {
         activity: Default::default(),
         status_index: 0,
         connection: None,
+        joined: false,
+        lifetime_ms: 0,
+        expires_at_ms: 0,
     }
 }
 

@@ -4,10 +4,10 @@ use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use kindred_tests::{kindred, run_test};
+use kindred_tests::{Cluster, Options, kindred, run_test};
 use serde_json::Value;
 
-use crate::support::{KillOnDrop, addresses, exit_and_json, start};
+use crate::support::{KillOnDrop, addresses, exit_and_json};
 
 struct Cli<'a> {
     dir: &'a Path,
@@ -110,10 +110,29 @@ fn pair_despite_a_newer_code(cli: &Cli<'_>) {
     assert!(stranger.child.0.try_wait().unwrap().is_none(), "the stranger is told nothing");
 }
 
+/// The shorter of the two devices' lifetimes must be an hour.
+fn pair_for_a_time(cli: &Cli<'_>, flags: &[&str], lifetime: &str) {
+    let mut watch = flags.contains(&"--join").then(|| cli.follow(&["phone", "--keys", "phone.json", "watch"]));
+    let mut companion = cli.follow(&[&["companion"], flags].concat());
+    let code = companion.next("offered")["code"].as_str().unwrap().to_owned();
+    if let Some(watch) = &mut watch {
+        assert!(watch.lines.any(|line| line.contains("link_requested") && line.contains("tablet")));
+    }
+    let (exit, scanned) = cli.phone(&["scan", "--code", &code]);
+    assert_eq!(exit, 0, "{scanned}");
+    let number = companion.next("scanned")["number"].as_str().unwrap().to_owned();
+    let (exit, linked) = cli.phone(&["approve", "--code", &code, "--number", &number, "--lifetime", lifetime]);
+    assert_eq!(exit, 0, "{linked}");
+    let (_, why) = cli.phone(&["why", linked["session"].as_str().unwrap()]);
+    assert!(why["active"]["lifetime_ms"] == 3_600_000 && why["active"]["joined"] == false, "{why}");
+}
+
 #[tokio::test]
 async fn typed_code_links_only_with_the_matching_number_and_survives_newer_codes() {
     run_test(async {
-        let cluster = start().await;
+        let cluster =
+            Cluster::start_with(Options::default(), |node| node.set_env("KINDRED_ACCOUNTS__JOIN", "approval"));
+        let cluster = cluster.await.unwrap();
         let address = addresses(&cluster);
         let tls = cluster.tls_dir();
         tokio::task::spawn_blocking(move || {
@@ -121,6 +140,8 @@ async fn typed_code_links_only_with_the_matching_number_and_survives_newer_codes
             let cli = Cli { dir: dir.path(), address, tls };
             pair_by_code(&cli);
             pair_despite_a_newer_code(&cli);
+            pair_for_a_time(&cli, &["--keys", "library.json", "--code", "--lifetime", "1h"], "2h");
+            pair_for_a_time(&cli, &["--keys", "tablet.json", "--join", "ann", "--lifetime", "2h"], "1h");
         })
         .await
         .unwrap();

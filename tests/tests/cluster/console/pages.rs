@@ -1,5 +1,7 @@
 //! What the pages show, for hostile text, bad input and failed nodes.
 
+use std::time::Duration;
+
 use kindred_client::Qr;
 use kindred_core::model::{Device, Requester};
 use kindred_tests::run_test;
@@ -47,6 +49,12 @@ async fn lookups_follow_a_pairing_and_show_users_text_as_text() {
         let why = "Unlinked from the primary device";
         assert_inert(&console.wait_shows(&account, &[why, ESCAPED, "The digest chain is verified"]).await);
         assert_inert(&console.wait_shows("/health", &[why, "Users who succeeded"]).await);
+        let brief = client.clone().with_session_lifetime(Duration::from_secs(1));
+        users.link(&mut phone, &client, &brief).await.unwrap();
+        ctl(&cluster, &["account", &phone.account.to_string(), "set-name", "Ann <img src=x>"]).await.unwrap().unwrap();
+        assert_inert(&console.wait_shows(&account, &["Ann &#60;img", "for 1s", "SESSION_EXPIRED", "ran out"]).await);
+        let expired = ctl(&cluster, &["sign-outs", "--reason", "session_expired"]).await.unwrap().unwrap();
+        assert_eq!(expired["by_reason"], serde_json::json!({ "SESSION_EXPIRED": 1 }));
         let new_phone = users.new_device();
         let info = device_info("phone");
         client.start_recovery(&new_phone, &phone.account, &info, false, users.request_id()).await.unwrap();

@@ -5,6 +5,7 @@ mod context;
 mod failover;
 mod health;
 mod http_rules;
+mod join;
 mod lan;
 mod links;
 mod nonces;

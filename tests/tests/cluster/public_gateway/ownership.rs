@@ -23,7 +23,7 @@ use super::browser::{Browser, refusal};
 use super::site::{Site, addresses};
 
 pub(super) const PROVIDER: &str = "--jwt-issuer https://login.example --jwt-audience ios,kindred";
-const INVALID: &str = "PROOF_INVALID owner_token";
+pub(super) const INVALID: &str = "PROOF_INVALID owner_token";
 
 pub(super) struct SigningKey {
     header: Header,
@@ -100,7 +100,7 @@ async fn respond(mut stream: impl Io, document: &Mutex<String>) {
     let _ = stream.shutdown().await;
 }
 
-fn id(account: &str) -> AccountId {
+pub(super) fn id(account: &str) -> AccountId {
     AccountId::new(account.as_bytes()).unwrap()
 }
 
@@ -232,6 +232,7 @@ async fn ownership_must_be_configured_and_fails_closed() {
         let key = SigningKey::new("first");
         for (flags, hint) in [
             (String::new(), "--open-registration"),
+            ("--open-registration --jwt-name-claim name".to_owned(), "needs a JWT"),
             (PROVIDER.to_owned(), "--jwks"),
             (format!("{PROVIDER} --jwks kindred.toml"), "not JSON"),
             (format!("{PROVIDER} --jwks kindred.toml --open-registration"), "contradicts"),
@@ -257,6 +258,8 @@ async fn ownership_must_be_configured_and_fails_closed() {
         let browser = from_file.browser().bearer(&key.jwt(json!({ "uid": 42 })));
         assert_eq!(refusal(register(&site, &browser, "ann").await), "CALLER_NOT_ALLOWED");
         register(&site, &browser, "42").await.unwrap();
+        let refused = super::join::join(&site, &browser, "42").await.map(drop);
+        assert!(refused.as_ref().is_err_and(|error| error.to_string().contains("accounts.join")), "{refused:?}");
 
         let [nobody] = addresses();
         let cut_off = site.gateway(&format!("{PROVIDER} --jwks http://{nobody}/jwks")).await;

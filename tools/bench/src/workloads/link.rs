@@ -188,7 +188,8 @@ fn submission(map: &ShardMap, item: SignedApproval) -> Option<(ShardId, Bytes)> 
     let principal = Principal::Session { session: proof.session?, key, auth_epoch: proof.auth_epoch };
     let request = proof.request;
     let ticket = approval.ticket;
-    let command = Command::Approve { ticket, approval, envelope: envelope.to_vec(), number: None };
+    let command =
+        Command::Approve { ticket, approval, envelope: envelope.to_vec(), number: None, session_lifetime_ms: 0 };
     let invocation = Invocation { request, policy_version: 0, principal, command };
     let proof = Some(proof);
     let timeout_ms = PROPOSE_TIMEOUT_MS;

@@ -9,6 +9,7 @@ import { forOwner } from '../advice';
 import { useHasLink } from '../scan/incomingLink';
 import type { Scan } from '../scan/Scanner';
 import { IncidentWarning, Requester, Warning } from './Requester';
+import { Lifetime } from './Lifetime';
 import { assess } from './risk';
 
 interface Props extends Scan {
@@ -21,6 +22,7 @@ interface Props extends Scan {
 
 export function Approval({ request, isFromLink, wasQueued, devices, onDone }: Props) {
   const [replaces, setReplaces] = useState('');
+  const [lifetimeMs, setLifetimeMs] = useState<number>();
   const [choice, setChoice] = useState<'approve' | 'deny'>();
   const [isConfirming, setConfirming] = useState(false);
   const action = useAction();
@@ -42,7 +44,7 @@ export function Approval({ request, isFromLink, wasQueued, devices, onDone }: Pr
         throw new Error('Choose the device to sign out, or deny this request.');
       }
       const envelope = await prepareTransfer(request);
-      const { id } = await request.approve({ envelope, replaces: replaces || undefined });
+      const { id } = await request.approve({ envelope, lifetimeMs, replaces: replaces || undefined });
       if (envelope) onDone('is linked.', id);
       else onDone('gets no history, because it offered no valid encryption key.');
     });
@@ -82,6 +84,7 @@ export function Approval({ request, isFromLink, wasQueued, devices, onDone }: Pr
       )}
       <Requester request={request} risk={risk} />
       <small>A device chooses its own name. Details that look right do not prove that it is yours.</small>
+      <Lifetime requestedMs={request.lifetimeMs} value={lifetimeMs} onChange={setLifetimeMs} />
       <Replacement request={request} devices={devices} value={replaces} onChange={setReplaces} />
       <div ref={decision} class={`stack decision ${risk.level}`}>
         <ProblemNotice problem={action.problem} />

@@ -6,7 +6,6 @@ use kindred_cli::health::{percent, success};
 use kindred_health::latency::quantile_ms;
 use kindred_health::snapshot::Snapshot;
 use kindred_health::steps::{GatewayRefusal, Loss, Step, StepCount};
-use kindred_wire::pb::session::v1::EndReason;
 use kindred_wire::reason::Reason;
 
 use crate::limits::REASONS_MAX;
@@ -44,7 +43,7 @@ pub(crate) fn steps(snapshot: &Snapshot, filter: &Filter) -> Table {
 fn meaning(count: &StepCount) -> &'static str {
     let reason = success::main_reason(count);
     if count.step == Step::SignOut {
-        return account::explain(EndReason::from_str_name(reason).unwrap_or_default());
+        return account::explain(reason);
     }
     let of_gateway = GatewayRefusal::from_name(reason).map(GatewayRefusal::meaning);
     of_gateway.or(Reason::from_name(reason).map(|reason| reason.advice())).unwrap_or_default()

@@ -21,6 +21,9 @@ pub fn check_answer(past: &Past<'_>, op: &Op<'_>, answer: &Answer) -> Result<(),
     let has_key = |key: &str| had(&|it| it.device_key.to_string() == key, "the ticket has another device key");
     match op.op {
         Operation::Open { device_key } => has_key(device_key).and(had(&|it| it.method == Method::Qr, "it has a code")),
+        Operation::OpenCode { device_key, account } if account.is_empty() => {
+            has_key(device_key).and(had(&|it| it.method == Method::UnboundCode, "it has no code without an account"))
+        }
         Operation::OpenCode { device_key, account } => has_key(device_key).and(had(
             &|it| matches!(&it.method, Method::Code { account: of, .. } if of.to_string() == *account),
             "it has no code for that account",

@@ -2,33 +2,27 @@
 //! again. No companion ends unless that was asked for (P1), each sign-out has its reason (P2), and nothing of a deleted
 //! account applies to the next one (I43).
 //!
-//! The history's checkers know none of these steps, so the calls go to [`RunState::side_recorder`]. An account is given
-//! up at the first step that has no reply or is refused, for example during an incident.
-//!
-//! [`RunState::side_recorder`]: crate::workload::run_state::RunState::side_recorder
+//! An account is given up at the first step that has no reply or is refused, for example during an incident.
 
 mod revocation;
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use kindred_check::Level;
-use kindred_client::{AccountRecoveryProgress, Device, Error, LinkedDevice, Operator, request_id};
+use kindred_client::{AccountRecoveryProgress, Device, LinkedDevice};
 use kindred_core::code::Code;
-use kindred_core::id::{AccountId, AccountRecoveryId, RequestId};
+use kindred_core::id::AccountRecoveryId;
 use kindred_core::model::Requester;
-use kindred_recorder::RecordingClient;
-use kindred_recorder::driver::{Driver, LinkOptions, Reply, Route, TestAccount, device_info, ended_sessions};
+use kindred_recorder::driver::{Reply, TestAccount, device_info, ended_sessions};
 use kindred_wire::pb::session::v1::EndReason;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
 use kindred_wire::reason::Reason;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
+use super::side_account::{OLD_LOGIN_AGE, SideAccount, operator, side_driver};
 use super::version_gate::check_gated_by_version_3;
-use crate::summary::Violation;
 use crate::workload::clients::Clients;
 use crate::workload::run_state::{Phase, Rollout};
 use crate::workload::spec::WorkloadSpec;
@@ -44,31 +38,20 @@ pub const ACCESS_RULE: &str = "revoked_access_returns";
 pub const PREFIX: &str = "heir";
 
 const RNG_STREAM: u64 = 1_295;
-const BACKOFF: Duration = Duration::from_millis(500);
-const DEADLINE: Duration = Duration::from_secs(20);
 /// Enough for a typed code to reach its account.
 const CODE_DELAY: Duration = Duration::from_millis(500);
-/// More than any run lasts, or any clock is wrong.
-const OLD_LOGIN_AGE: Duration = Duration::from_hours(24 * 365);
-
-struct Succession<'a> {
-    clients: &'a Clients,
-    driver: &'a Arc<Driver>,
-    account: TestAccount,
-    rng: StdRng,
-}
 
 /// Takes one account after another through its phones, until the fault phase ends.
 pub async fn run(clients: &Clients, spec: &WorkloadSpec) {
-    let driver = clients.with_retries(DEADLINE, BACKOFF).isolated(clients.run_state.side_recorder.clone());
+    let driver = side_driver(clients);
     let mut rng = spec.rng(RNG_STREAM);
     let accounts = async {
         for number in 0_u32.. {
             sleep(Duration::from_millis(rng.random_range(500..5_000))).await;
             let home = rng.random_range(0..driver.regions.len());
             if let Some(account) = TestAccount::register(&driver, &format!("{PREFIX}{number}"), home).await {
-                let succession = Succession { clients, driver: &driver, account, rng: StdRng::from_rng(&mut rng) };
-                Box::pin(succession.run(spec.reuses_deleted_ids)).await;
+                let account = SideAccount { clients, driver: &driver, account, rng: StdRng::from_rng(&mut rng) };
+                Box::pin(account.change_phones(spec.reuses_deleted_ids)).await;
             }
         }
     };
@@ -79,8 +62,8 @@ pub async fn run(clients: &Clients, spec: &WorkloadSpec) {
     }
 }
 
-impl Succession<'_> {
-    async fn run(mut self, reuses_deleted_ids: bool) -> Option<()> {
+impl SideAccount<'_> {
+    async fn change_phones(mut self, reuses_deleted_ids: bool) -> Option<()> {
         Box::pin(self.revoke_unknown_id()).await;
         for _ in 0..4 {
             for _ in self.account.companions().len()..self.rng.random_range(0..3) {
@@ -129,13 +112,18 @@ impl Succession<'_> {
             let is_refused = self.start_recovery(&self.driver.device(), OLD_LOGIN_AGE).await.is_none();
             self.expect(RULE, is_refused || self.recoveries() != recoveries, "a login has outlived the sign-out");
         }
+        self.log_in_without_wait(recoveries).await
+    }
+
+    /// Gives a primary to an account that has awaited one since this count of disaster recoveries.
+    pub(super) async fn log_in_without_wait(&mut self, recoveries: u64) -> Option<()> {
         let phone = self.driver.device();
         let (_, ready_in_ms) = self.start_recovery(&phone, Duration::ZERO).await?;
         // A disaster recovery restores the wait, because it may have lost a new primary.
         self.expect(
             RULE,
             ready_in_ms == 0 || self.recoveries() != recoveries,
-            "a login after the primary's sign-out has to wait",
+            "a login has to wait although the account awaits a primary",
         );
         self.complete_recovery(&phone, recoveries).await
     }
@@ -266,69 +254,7 @@ impl Succession<'_> {
         Some(primary)
     }
 
-    /// The next step may meet the migration at any stage.
-    async fn maybe_migrate(&mut self) {
-        let driver = self.driver;
-        let id = self.account.account.clone();
-        if let Some(to) = driver.regions.choose(&mut self.rng).filter(|_| self.rng.random_bool(0.4)) {
-            let migrate = self.call(async |caller, request| caller.move_home(&id, to, request).await);
-            _ = timeout(DEADLINE / 4, migrate).await;
-            sleep(Duration::from_millis(self.rng.random_range(0..1_000))).await;
-        }
-    }
-
-    /// The session must have ended for this reason or, without one, be valid. A verdict in doubt proves nothing.
-    async fn expect_end(&mut self, rule: &str, device: &LinkedDevice, expected: Option<EndReason>) {
-        let subject = (&device.account, device.session);
-        let reply = self.call(async |caller, _| caller.validate(subject, Level::Linearizable).await).await;
-        let found = match reply.ok().and_then(|reply| reply.verdict) {
-            Some(Verdict::Valid(_)) => None,
-            Some(Verdict::SignedOut(ended)) => Some(ended.tombstone.unwrap_or_default().reason()),
-            _ => {
-                self.clients.run_state.judges(rule, true);
-                return;
-            }
-        };
-        let problem = format!("session {} has the end reason {found:?} instead of {expected:?}", device.session);
-        self.expect(rule, found == expected, &problem);
-    }
-
-    fn expect(&self, rule: &str, holds: bool, otherwise: &str) {
-        if self.clients.run_state.judges(rule, false) && !holds {
-            let account = Some(self.account.account.to_string());
-            self.clients.run_state.report_violation(Violation { account, ..Violation::new(rule, otherwise) });
-        }
-    }
-
-    /// Retries one request, starting at a random node.
-    async fn call<T>(&mut self, attempt: impl AsyncFn(RecordingClient<'_>, RequestId) -> Result<T, Error>) -> Reply<T> {
-        let actor = self.account.actor("owner");
-        let route = Route::write(self.node());
-        let request = request_id(&self.driver.env);
-        Box::pin(self.driver.retry(&actor, route, async |caller| attempt(caller, request).await)).await
-    }
-
     fn link_requests(&self) -> usize {
         self.clients.run_state.events.ledger.lock().link_requests(&self.account.account)
     }
-
-    fn recoveries(&self) -> u64 {
-        self.clients.run_state.disturbances.recoveries()
-    }
-
-    fn rollout(&self) -> Rollout {
-        self.clients.run_state.rollout()
-    }
-
-    fn node(&mut self) -> usize {
-        self.rng.random_range(0..self.clients.node_count())
-    }
-
-    fn link_options(&mut self) -> LinkOptions {
-        LinkOptions::via(self.node(), self.node())
-    }
-}
-
-fn operator<'a>(caller: RecordingClient<'a>, account: &'a AccountId, request: RequestId) -> Operator<'a> {
-    Operator { client: caller.client, account, request }
 }

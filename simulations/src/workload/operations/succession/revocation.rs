@@ -10,10 +10,10 @@ use kindred_wire::pb::session::v1::EndReason;
 use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
 
-use super::{ACCESS_RULE, OLD_LOGIN_AGE, Succession, operator};
+use super::{ACCESS_RULE, OLD_LOGIN_AGE, SideAccount, operator};
 use crate::workload::run_state::Rollout;
 
-impl Succession<'_> {
+impl SideAccount<'_> {
     /// A thief's recovery is pending when the owner changes the password.
     pub(super) async fn change_password(&mut self) -> Option<()> {
         let id = self.account.account.clone();

@@ -29,7 +29,12 @@ mod tests {
     fn is_reported(scope: Option<&str>, retry_after_ms: Option<u64>) -> bool {
         let mut history = HistoryBuilder::valid();
         let id = history.call("reader", HistoryBuilder::list_op());
-        let throttle = Throttle { reason: "OVERLOADED".into(), scope: scope.map(str::to_owned), retry_after_ms };
+        let throttle = Throttle {
+            reason: "OVERLOADED".into(),
+            scope: scope.map(str::to_owned),
+            retry_after_ms,
+            wrong_codes: false,
+        };
         history.ret(id, Outcome::Throttled(throttle));
         !findings(check, &history).is_empty()
     }

@@ -1,10 +1,11 @@
 //! The calls about an account, the two streams, and the limits of the backend's role.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use kindred_backend::pb::accounts_client::AccountsClient;
 use kindred_backend::pb::{SignOutAllRequest, WatchEventsRequest};
-use kindred_client::{LinkedDevice, Operator};
+use kindred_client::{JoinOptions, LinkedDevice, Operator};
 use kindred_core::id::SessionId;
 use kindred_tests::http::{get, metric};
 use kindred_tests::run_test;
@@ -12,7 +13,10 @@ use kindred_tests::users::device_info;
 use kindred_wire::convert::raw;
 use kindred_wire::net::{Tcp, channel};
 use kindred_wire::pb::admin::v1::{CloseIncidentRequest, OpenIncidentRequest};
+use kindred_wire::pb::session::v1::Tombstone;
 use kindred_wire::pb::session::v1::record_change::Actor;
+use kindred_wire::pb::session::v1::why_signed_out_reply::Answer;
+use kindred_wire::pb::session::v1::why_signed_out_request::Which;
 use kindred_wire::reason::Reason;
 use serde_json::{Value, json};
 
@@ -26,11 +30,13 @@ fn ended(sessions: &[SessionId]) -> Value {
 #[tokio::test]
 async fn backend_manages_sessions_within_its_role() {
     run_test(async {
-        let app = App::start("72h", &[]).await;
+        let app = App::start_with("72h", &[], &[("KINDRED_ACCOUNTS__JOIN", "allowed".into())]).await;
         each_call_changes_the_account_and_yields_its_event(&app).await;
         companions_end_without_waiving_the_wait_for_a_stolen_primary(&app).await;
         follower_gets_revocations_and_acknowledges_them(&app).await;
         grpc_shares_the_port(&app).await;
+        joined_session_expires_with_a_tombstone_and_an_event(&app).await;
+        devices_get_the_name_and_only_a_reason_that_is_shown(&app).await;
         incident_holds_back_bulk_sign_outs(&app).await;
         each_name_has_its_own_limit(&app).await;
         let logs = app.logs();
@@ -92,6 +98,7 @@ async fn each_call_changes_the_account_and_yields_its_event(app: &App) {
         "actor": { "type": "backend", "name": "app", "reason": "password_changed" },
         "session": {
             "id": first.to_string(), "role": "companion", "name": "web", "platform": "web", "app_version": "1.0",
+            "joined": false, "lifetime_ms": 0,
         },
     });
     assert_eq!(events[4]["data"], expected);
@@ -155,7 +162,7 @@ async fn grpc_shares_the_port(app: &App) {
     let (phone, [companion]) = app.account("grpc").await;
     let backend = channel(Arc::new(Tcp), app.backends[PLAINTEXT_NODE].url.trim_start_matches("http://")).unwrap();
     let mut client = AccountsClient::new(backend.clone());
-    let request = SignOutAllRequest { account: "grpc".into(), reason: "left".into(), keep_primary: None };
+    let request = SignOutAllRequest { account: "grpc".into(), reason: "left".into(), ..Default::default() };
     assert_eq!(Reason::of(&client.sign_out_all(request.clone()).await.unwrap_err()), Some(Reason::CallerNotAllowed));
     let sessions = client.sign_out_all(signed(request)).await.unwrap().into_inner().sessions;
     assert_eq!(sessions, [phone.session.to_string(), companion.to_string()]);
@@ -166,6 +173,67 @@ async fn grpc_shares_the_port(app: &App) {
     let mut admin = kindred_wire::pb::events::v1::events_client::EventsClient::new(backend);
     let refusal = admin.list_webhooks(signed(kindred_wire::pb::events::v1::ListWebhooksRequest {})).await.unwrap_err();
     assert_eq!(refusal.code(), tonic::Code::Unimplemented, "a key must not reach an operator's methods");
+}
+
+async fn tombstone(app: &App, phone: &LinkedDevice, session: SessionId) -> Tombstone {
+    wait_for("the tombstone", async || {
+        match app.client.why(&phone.account, Which::Session(raw(session.as_bytes())), "").await.map(|it| it.answer) {
+            Ok(Some(Answer::Ended(tombstone))) => Ok(tombstone),
+            other => Err(format!("{other:?}")),
+        }
+    })
+    .await
+}
+
+async fn joined_session_expires_with_a_tombstone_and_an_event(app: &App) {
+    let backend = &app.backends[PLAINTEXT_NODE];
+    let (phone, []) = app.account("library").await;
+    let join = async |seconds| {
+        let client = app.client.clone().with_session_lifetime(Duration::from_secs(seconds));
+        let device = app.users.new_device();
+        // A public gateway names its own region, wherever the account is.
+        let options = JoinOptions::default().in_region("boston");
+        client.join(&device, &phone.account, &device_info("web"), &options, app.users.request_id()).await.unwrap()
+    };
+    assert_eq!(join(3_600).await.home_region, "amsterdam");
+    let brief = join(1).await.session;
+    assert!(tombstone(app, &phone, brief).await.expired);
+    let listed = backend.ok("list-sessions", json!({ "account": "library" })).await;
+    let terms = |session: &Value| json!([session["joined"], session["lifetime_ms"]]);
+    let live: Value = listed["sessions"].as_array().unwrap().iter().map(terms).collect();
+    assert_eq!(live, json!([[false, 0], [true, 3_600_000]]));
+
+    let mut stream = backend.stream("events", json!({ "since_ms": 0 })).await;
+    for (kind, reason) in [("session.linked", None), ("session.ended", Some("SESSION_EXPIRED"))] {
+        let event = stream.until(|line| line["data"]["session"]["id"] == brief.to_string()).await.pop().unwrap();
+        let data = &event["data"];
+        let found = json!([event["type"], data["reason"], data["approver"], terms(&data["session"])]);
+        assert_eq!(found, json!([kind, reason, null, [true, 1_000]]));
+    }
+}
+
+async fn devices_get_the_name_and_only_a_reason_that_is_shown(app: &App) {
+    let backend = &app.backends[PLAINTEXT_NODE];
+    let (phone, [private, first, second]) = app.account("12").await;
+    for name in ["Zoë <b>", ""] {
+        assert_eq!(backend.ok("set-name", json!({ "account": "12", "name": name })).await, json!({}));
+        assert_eq!(backend.ok("list-sessions", json!({ "account": "12" })).await["name"], name);
+        assert_eq!(app.client.sessions(&phone.account, "").await.unwrap().account_name, name);
+    }
+    backend.refused("set-name", json!({ "account": "12", "name": "a\u{202e}" }), (400, "INVALID_REQUEST")).await;
+    backend.refused("set-name", json!({ "account": "13", "name": "Ann" }), (404, "ACCOUNT_NOT_FOUND")).await;
+
+    for (call, mut body, session, expected) in [
+        ("sign-out", json!({ "session": private.to_string() }), private, ""),
+        ("sign-out", json!({ "session": first.to_string(), "show_reason": true }), first, "unpaid"),
+        ("revoke-access", json!({ "show_reason": true }), second, "unpaid"),
+        ("sign-out-all", json!({ "show_reason": true }), phone.session, "unpaid"),
+    ] {
+        body["account"] = "12".into();
+        body["reason"] = "unpaid".into();
+        backend.ok(call, body).await;
+        assert_eq!(tombstone(app, &phone, session).await.app_reason, expected, "{call}");
+    }
 }
 
 async fn incident_holds_back_bulk_sign_outs(app: &App) {
@@ -205,6 +273,7 @@ async fn each_name_has_its_own_limit(app: &App) {
     let refusal = job.refused("sign-out-all", change.clone(), (429, "RATE_LIMITED")).await;
     assert!(refusal["retryable"] == true && refusal["retry_after_ms"].as_u64() > Some(0), "{refusal}");
     assert_eq!(job.ok("list-sessions", json!({ "account": "later" })).await["sessions"][0]["role"], "primary");
+    job.ok("set-name", json!({ "account": "later", "name": "Names count separately" })).await;
     app.backends[0].ok("unlock", change).await;
     let (_, metrics) = get(&app.cluster.nodes[0].operations, "/metrics").await.unwrap();
     let labels = r#"backend="job",method="SignOutAll",outcome="RATE_LIMITED""#;

@@ -65,7 +65,7 @@ async fn use_backend_and_webhook(data: &Path) {
     assert!(public.send("delete-account", &change).await.status().is_client_error());
     let address = public.url.replace("http://localhost", "127.0.0.1");
     let mut request =
-        tonic::Request::new(SignOutAllRequest { account: "ann".into(), reason: "left".into(), keep_primary: None });
+        tonic::Request::new(SignOutAllRequest { account: "ann".into(), reason: "left".into(), ..Default::default() });
     request.metadata_mut().insert("authorization", format!("Bearer {KEY}").parse().unwrap());
     assert!(AccountsClient::new(channel(Arc::new(Tcp), &address).unwrap()).sign_out_all(request).await.is_err());
 

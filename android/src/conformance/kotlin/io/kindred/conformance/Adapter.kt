@@ -10,6 +10,7 @@ import io.kindred.android.Kindred
 import io.kindred.android.KindredException
 import io.kindred.android.LinkRequest
 import io.kindred.android.Manifest
+import io.kindred.android.Pairing
 import kotlinx.coroutines.flow.first
 import kotlinx.coroutines.runBlocking
 import okhttp3.OkHttpClient
@@ -31,6 +32,8 @@ private fun JsonObject.text(name: String): String = requireNotNull(optional(name
 
 private fun bytes(hex: String) = hex.chunked(2).map { it.toInt(16).toByte() }.toByteArray()
 
+private fun hex(bytes: ByteArray) = bytes.joinToString("") { "%02x".format(it) }
+
 private class Adapter {
     private val http = OkHttpClient()
     private lateinit var kindred: Kindred
@@ -49,6 +52,9 @@ private class Adapter {
     private suspend fun ask(op: String, request: JsonObject): Reply? = when (op) {
         "state" -> mapOf("session" to (kindred.state.first() as? DeviceState.SignedIn)?.session?.id)
         "signIn" -> signIn(request)
+        "link" -> link(request)
+        "join" -> mapOf("session" to kindred.join(request.text("account"), onPairing = { show(it) }).id)
+        "receive" -> receive()
         "scan" -> scan(request)
         "approve" -> approve(request)
         "list" -> mapOf("sessions" to kindred.account().devices.map { it.id })
@@ -62,6 +68,8 @@ private class Adapter {
     private suspend fun act(op: String, request: JsonObject) {
         when (op) {
             "open" -> kindred.state.first()
+            "cancelLink" -> kindred.cancelLink()
+            "skip" -> kindred.handoffs.skip()
             "deny" -> scanned.deny()
             "unlink" -> kindred.unlink(request.text("session"))
             "unlinkOthers" -> kindred.unlinkOthers()
@@ -83,6 +91,26 @@ private class Adapter {
     private suspend fun signIn(request: JsonObject): Reply {
         val session = kindred.signIn(request.text("account")) { write(mapOf("checkCode" to it.checkCode)) }
         return mapOf("session" to session.id)
+    }
+
+    private fun show(pairing: Pairing) {
+        (pairing.qr ?: pairing.code ?: pairing.number)?.let { write(mapOf("show" to it)) }
+    }
+
+    private suspend fun link(request: JsonObject): Reply {
+        val account = request.optional("account")
+        val session = if (account == null) kindred.link { show(it) } else kindred.linkByCode(account) { show(it) }
+        return mapOf("session" to session.id, "envelope" to kindred.envelope()?.let(::hex))
+    }
+
+    private suspend fun receive(): Reply {
+        val received = mutableListOf<Int>()
+        var references = emptyList<String>()
+        kindred.handoffs.receive { index, manifest ->
+            received += index
+            references = manifest.references.map(::hex)
+        }
+        return mapOf("received" to received, "references" to references)
     }
 
     private suspend fun scan(request: JsonObject): Reply {

@@ -38,11 +38,17 @@ public class Diagnosis internal constructor(
         /** Approving a link. */
         APPROVE,
 
-        /** Sending history to a companion. */
+        /** Sending or receiving history. */
         HISTORY,
 
         /** Using or renewing this device's session. */
         SESSION,
+
+        /** Getting a code for this device to show. */
+        OPEN,
+
+        /** Getting this device's session after the approval. */
+        LINK,
     }
 
     /** Where a failure most likely comes from. */

@@ -1,5 +1,6 @@
 package io.kindred.android
 
+import io.kindred.android.companion.HandoffReceiver
 import io.kindred.android.device.Client
 import io.kindred.android.encoding.parseId
 import io.kindred.android.session.HandoffSource
@@ -8,7 +9,7 @@ import io.kindred.android.session.openHandoffs
 import io.kindred.android.session.toStatus
 import kotlin.time.Duration
 
-/** The source side of history handoffs. Kindred tracks the transfer, and the app moves the bytes. */
+/** Both sides of history handoffs. Kindred tracks the transfer, and the app moves the bytes. */
 public class Handoffs internal constructor(private val client: Client) {
     /**
      * Sends history to a companion, and returns the final status. It keeps trying through outages.
@@ -43,11 +44,35 @@ public class Handoffs internal constructor(private val client: Client) {
         sendChunk: suspend (index: Int) -> Unit,
     ): HandoffStatus = source(companion).send(manifest, timeouts, onProgress, sendChunk)
 
-    /** Returns this device's open handoffs, to continue them after a restart. It counts as a heartbeat for each. */
-    public suspend fun pending(): List<HandoffStatus> =
-        client.identity().openHandoffs(client.operation(Purpose.HANDOFF_PROGRESS)).map { it.toStatus() }
+    /**
+     * Waits for this companion's history, receives it, and returns the final status. It keeps trying through outages.
+     *
+     * After a cancellation, an exception or a restart, call it again. The cluster eventually removes an ended handoff,
+     * and this call then waits for a new one, so remember the outcome yourself.
+     *
+     * @param onProgress Called with the first status, and when it changes. Until the source begins, the attempt is 0.
+     * @param receiveChunk Fetches and stores a chunk, which is acknowledged when it returns. It is called in order. An
+     *   index may repeat after a restart, and a new attempt of the source starts again at 0.
+     */
+    public suspend fun receive(
+        onProgress: suspend (HandoffStatus) -> Unit = {},
+        receiveChunk: suspend (index: Int, manifest: Manifest) -> Unit,
+    ): HandoffStatus = HandoffReceiver(client.identity()).receive(onProgress, receiveChunk)
 
-    /** Gives up on the open handoff, with an explanation of at most 128 bytes. Returns null if there is none. */
+    /** Lets this companion continue without history. A handoff that has completed stays completed. */
+    public suspend fun skip(): HandoffStatus = HandoffReceiver(client.identity()).skip()
+
+    /** Returns the open handoffs that this device sends, to continue them after a restart. It counts as a heartbeat. */
+    public suspend fun pending(): List<HandoffStatus> {
+        val me = client.identity()
+        val reports = me.openHandoffs(client.operation(Purpose.HANDOFF_PROGRESS))
+        return reports.filter { it.source == me.session }.map { it.toStatus() }
+    }
+
+    /**
+     * Gives up on the open handoff, with an explanation of at most 128 bytes. Returns null if there is none. The
+     * receiver passes its own session's id.
+     */
     public suspend fun fail(companion: String, failure: String): HandoffStatus? = source(companion).fail(failure)
 
     private suspend fun source(companion: String) = HandoffSource(client.identity(), parseId(companion, "companion"))
@@ -60,7 +85,7 @@ public class Handoffs internal constructor(private val client: Client) {
  * @property totalBytes The size of all chunks, for information only.
  * @property references Tell the companion where to fetch the chunks. There may be 256, of at most 16 KiB in all.
  */
-public class Manifest(
+public class Manifest @JvmOverloads constructor(
     public val chunks: Int,
     public val totalBytes: Long = 0,
     public val references: List<ByteArray> = emptyList(),
@@ -122,7 +147,7 @@ public data class HandoffStatus(
         /** [HandoffTimeouts.total] has passed. */
         EXPIRED,
 
-        /** The handoff ended so long ago that the cluster has removed it. */
+        /** The handoff has not begun, or ended so long ago that the cluster has removed it. */
         UNKNOWN,
     }
 

@@ -1,6 +1,12 @@
 package io.kindred.android
 
+import io.kindred.android.companion.Join
+import io.kindred.android.companion.Link
+import io.kindred.android.companion.cancelLink
+import io.kindred.android.companion.pairingTerms
+import io.kindred.android.companion.resumeLink
 import io.kindred.android.device.Client
+import io.kindred.android.device.Login
 import io.kindred.android.device.RecoveryCompletion
 import io.kindred.android.device.SignIn
 import io.kindred.android.device.Signer
@@ -47,7 +53,8 @@ import kotlin.time.Duration
 import kotlin.time.Duration.Companion.seconds
 
 /**
- * The primary device of one Kindred account. Create one instance per storage, and keep it for the life of the process.
+ * A device of one Kindred account, as its primary or a companion. Create one instance per storage, and keep it for the
+ * life of the process. From Java, use [JavaKindred].
  *
  * Its functions are main-safe and cancellable, call back in the caller's context, and fail with a [KindredException].
  * It does no work between calls, so there is nothing to close.
@@ -120,7 +127,7 @@ public class Kindred(
             field = value.toMap()
         }
 
-    /** Sends history to companions after they are linked. */
+    /** Sends history to companions after they are linked, or receives it. */
     public val handoffs: Handoffs = Handoffs(client)
 
     /** The stored state, and then each change. It needs no network. Only a call or [watch] learns of a sign-out. */
@@ -144,7 +151,7 @@ public class Kindred(
      * @param confirmIncident After [KindredException.IncidentOpen], the incident that the user has confirmed.
      * @param onWaiting Called if the recovery cannot complete at once. Show its check code and when it will be ready.
      * @throws KindredException.Refused With [Reason.RECOVERY_OBJECTED] or [Reason.RECOVERY_ENDED] if the recovery
-     *   fails, and with [Reason.ALREADY_LINKED] if this device is signed in to another account.
+     *   fails, and with [Reason.ALREADY_LINKED] if this device is a companion, or signed in to another account.
      */
     public suspend fun signIn(
         account: String,
@@ -152,7 +159,7 @@ public class Kindred(
         endCompanions: Boolean? = null,
         confirmIncident: String? = null,
         onWaiting: suspend (Recovery) -> Unit = {},
-    ): Session = SignIn(client, account, ownerToken, endCompanions, confirmIncident).run(onWaiting)
+    ): Session = SignIn(client, Login(account, ownerToken), endCompanions, confirmIncident).run(onWaiting)
 
     /** Continues the wait of [signIn] while the state is [DeviceState.Recovering]. It needs no new login. */
     public suspend fun resumeSignIn(
@@ -163,6 +170,82 @@ public class Kindred(
         val account = if (record.hasSignedIn()) record.signedIn.account else record.recovering.account
         return RecoveryCompletion(client, confirmIncident).await(account, client.operation(Purpose.SIGN_IN), onWaiting)
     }
+
+    /**
+     * Like [signIn] if the account has no primary, and otherwise like [join]. Use it if your users have several phones
+     * or tablets, because it replaces none of them. To replace a lost primary, call [signIn].
+     *
+     * @param onWaiting Called if the account has no primary, and its recovery still has a waiting period.
+     * @param onPairing Called if a sibling must approve. Show the code, and then the number.
+     */
+    public suspend fun signInOrJoin(
+        account: String,
+        ownerToken: String? = null,
+        confirmIncident: String? = null,
+        onWaiting: suspend (Recovery) -> Unit = {},
+        onPairing: suspend (Pairing) -> Unit = {},
+    ): Session = SignIn(client, Login(account, ownerToken), null, confirmIncident).runOrJoin(onWaiting, onPairing)
+
+    /**
+     * Makes this device a companion of [account] after a fresh login, and ends no session. A new account gets no
+     * primary. After any failure or crash, call it again.
+     *
+     * @param lifetime The time after which the session ends, from 1 s to 365 days.
+     * @param onPairing Called if a sibling must approve. Show the code, and then the number.
+     * @throws KindredException.Refused With [Reason.CALLER_NOT_ALLOWED] if the cluster's `accounts.join` is `off`, and
+     *   with [Reason.PROOF_INVALID] if the login is older than the account's latest sign-out.
+     */
+    public suspend fun join(
+        account: String,
+        ownerToken: String? = null,
+        lifetime: Duration? = null,
+        onPairing: suspend (Pairing) -> Unit = {},
+    ): Session = Join(client, Login(account, ownerToken), lifetime).run(onPairing)
+
+    /**
+     * Makes this device a companion of the account that scans its QR code. Any account can, so show the user the
+     * [Session.accountName]. A device that has a session gets that back.
+     *
+     * The pairing outlasts an outage, a cancellation and a crash. A call with the same arguments continues it, and any
+     * other link, join or sign-in cancels it. [timeout] does not apply to the wait for the owner.
+     *
+     * ```kotlin
+     * suspend fun linkByQr(kindred: Kindred, draw: (qr: String?, number: String?) -> Unit): Session =
+     *     kindred.link { pairing -> draw(pairing.qr, pairing.number) }
+     * ```
+     *
+     * @param lifetime The longest that the session may last, from 1 s to 365 days.
+     * @param onPairing Called with what to show, and when that changes.
+     * @throws KindredException.Refused For example with [Reason.TICKET_EXPIRED] or [Reason.TICKET_DENIED]. Call it
+     *   again for a new code.
+     */
+    public suspend fun link(lifetime: Duration? = null, onPairing: suspend (Pairing) -> Unit): Session =
+        Link(client, pairingTerms(isCode = false, account = null, lifetime), onPairing).run()
+
+    /**
+     * Like [link], with a code that the owner types.
+     *
+     * @param account The only account that can use the code. Its devices get [AccountEvent.LinkRequested]. With null,
+     *   the first account to type the code gets this device.
+     */
+    public suspend fun linkByCode(
+        account: String? = null,
+        lifetime: Duration? = null,
+        onPairing: suspend (Pairing) -> Unit,
+    ): Session = Link(client, pairingTerms(isCode = true, account, lifetime), onPairing).run()
+
+    /**
+     * Continues an interrupted pairing, which the owner may have approved while the app was closed. It opens no ticket
+     * and needs no login. Returns this device's session, or null if it has neither a session nor an open ticket.
+     */
+    public suspend fun resumeLink(onPairing: suspend (Pairing) -> Unit): Session? = client.resumeLink(onPairing)
+
+    /** Withdraws this device's code. Returns the session if the approval came first, and else null. */
+    public suspend fun cancelLink(): Session? = client.cancelLink()
+
+    /** Returns the bytes that the approver sent with this device's link, or null. They are stored until a sign-out. */
+    public suspend fun envelope(): ByteArray? =
+        client.identity().record().signedIn.envelope.takeUnless { it.isEmpty }?.toByteArray()
 
     /**
      * Binds a companion's ticket to this account, and returns the request for the owner to decide. It links nothing
@@ -222,7 +305,7 @@ public class Kindred(
     public suspend fun unlink(id: String): UnlinkResult = client.identity().unlink(id)
 
     /**
-     * Ends the sessions of all companions, and invalidates all earlier scans.
+     * Ends the sessions of all other companions, and invalidates all earlier scans.
      *
      * @param confirmIncident After [KindredException.IncidentOpen], the incident that the user has confirmed.
      */
@@ -240,7 +323,8 @@ public class Kindred(
     public suspend fun objectToRecovery(id: String): Boolean = client.identity().objectToRecovery(id)
 
     /**
-     * Ends this device's session. The next [signIn], on any phone, has no waiting period. Call [signOutWarning] first.
+     * Ends this device's session. Call [signOutWarning] first. After the primary's sign-out, the next [signIn] on any
+     * phone has no waiting period.
      *
      * ```kotlin
      * suspend fun logOut(kindred: Kindred, confirm: suspend (String) -> Boolean) {
@@ -253,18 +337,18 @@ public class Kindred(
      * }
      * ```
      *
-     * @param endCompanions Whether the companions' sessions end too.
+     * @param endCompanions Whether the companions' sessions end too. Only the primary may pass true.
      * @param confirmIncident After [KindredException.IncidentOpen], the incident that the user has confirmed.
      */
     public suspend fun signOut(endCompanions: Boolean = false, confirmIncident: String? = null): Unit =
         client.signOut(endCompanions, confirmIncident)
 
-    /** Ends all sessions and erases the account for good. */
+    /** Ends all sessions and erases the account for good. Only the primary may call it. */
     public suspend fun deleteAccount(): Unit = client.deleteAccount()
 
     /**
      * Deletes the key and the record without telling the cluster, where the session stays live until a recovery
-     * replaces it. Use it only if the key, the record or the cluster is lost for good.
+     * or an unlink ends it. Use it only if the key, the record or the cluster is lost for good.
      */
     public suspend fun reset(): Unit = client.enrollment.withLock { store.reset() }
 
@@ -328,7 +412,7 @@ public class Kindred(
      * The cluster counts the report, so call it once for a failure that the user sees.
      *
      * @param failure What a call has thrown. Null with a [stage] reports that this step hangs.
-     * @param stage The step that failed. A failure of [scan] or [LinkRequest.approve] knows its own. Otherwise the
+     * @param stage The step that failed. A failure of a link, a scan or an approval knows its own. Otherwise the
      *   default is [Diagnosis.Stage.SESSION] on a device with a session.
      * @param isOffline Whether `ConnectivityManager` reports no network. Only then is silence blamed on the network.
      */

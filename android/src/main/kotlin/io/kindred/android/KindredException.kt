@@ -59,7 +59,10 @@ public sealed class KindredException(
         internal val tombstone: Tombstone? = null,
         /** A proxy has refused the request in a way that a retry cannot change. */
         internal val isFinal: Boolean = false,
-    ) : KindredException(reason, advice, metadata, cause)
+    ) : KindredException(reason, advice, metadata, cause) {
+        /** [retryAfter] for Java. */
+        public val retryAfterMillis: Long get() = retryAfter.inWholeMilliseconds
+    }
 
     /**
      * A committed tombstone has ended this device's session, and its key is deleted.
@@ -68,7 +71,7 @@ public sealed class KindredException(
      */
     public class SignedOut internal constructor(
         public val signOut: SignOut,
-        advice: String = "${signOut.message} Call signIn to use this device again.",
+        advice: String = "${signOut.message} Call signIn, join or link to use this device again.",
     ) : KindredException(Reason.SIGNED_OUT, advice)
 
     /**

@@ -1,5 +1,6 @@
 package io.kindred.android
 
+import kotlin.time.Duration.Companion.days
 import kotlin.time.Duration.Companion.milliseconds
 import kotlin.time.Duration.Companion.minutes
 import kotlin.time.Duration.Companion.seconds
@@ -34,8 +35,16 @@ internal object Limits {
     /** The age at which a nonce is replaced. The cluster accepts five minutes, which leaves two for a prompt. */
     val NONCE_AGE = 3.minutes
 
+    /** The same for OpenTicket, which accepts 45 s. */
+    val OPEN_NONCE_AGE = 20.seconds
+
+    val SESSION_LIFETIME = 1.seconds..365.days
+
     /** The deadline of a step that a call can do without, such as GetNonce. */
     val OPTIONAL_STEP = 3.seconds
+
+    /** How long a typed code waits for its request to reach the account. A code without an account sends none. */
+    val CODE_REQUEST = 1.seconds
 
     /** The silence after which an attempt of a unary call is given up. */
     val ATTEMPT_IDLE = 10.seconds

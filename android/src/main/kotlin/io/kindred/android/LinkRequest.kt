@@ -6,9 +6,12 @@ import io.kindred.android.encoding.parseId
 import io.kindred.android.encoding.toByteString
 import io.kindred.android.session.Decision
 import io.kindred.android.session.toDescription
+import io.kindred.android.session.toLifetimeMs
 import io.kindred.android.status.LinkStep
 import io.kindred.pairing.v1.NetworkMatch
 import io.kindred.pairing.v1.ScanTicketReply
+import kotlin.time.Duration
+import kotlin.time.Duration.Companion.milliseconds
 
 /** A scanned ticket that waits for the owner's decision. Its texts come from another device, so they are untrusted. */
 public class LinkRequest internal constructor(
@@ -41,6 +44,9 @@ public class LinkRequest internal constructor(
     /** When the ticket expires. After that, the companion must show a new code. */
     public val expiresAtMillis: Long = System.currentTimeMillis() + scanned.ticketTtlMs
 
+    /** The longest lifetime that the companion wants for its session, or null. An approval cannot extend it. */
+    public val lifetime: Duration? = scanned.sessionLifetimeMs.takeIf { it != 0L }?.milliseconds
+
     /** The number of companions that the account has. At [companionLimit], an approval must replace one. */
     public val companions: Int = scanned.companions
 
@@ -71,11 +77,25 @@ public class LinkRequest internal constructor(
      * @param replaces The id of a session that the new one ends.
      * @throws KindredException.Refused For example with [Reason.TICKET_EXPIRED] or [Reason.COMPANION_LIMIT_REACHED].
      */
-    public suspend fun approve(envelope: ByteArray = ByteArray(0), replaces: String? = null): String {
+    public suspend fun approve(envelope: ByteArray = ByteArray(0), replaces: String? = null): String =
+        approveFor(null, envelope, replaces)
+
+    /**
+     * Like [approve], for a session that ends by itself, as on a shared computer.
+     *
+     * @param lifetime From 1 s to 365 days, or null for no limit. The session ends sooner if the companion asked for
+     *   less, or if this device's own lifetime ends sooner.
+     */
+    public suspend fun approveFor(
+        lifetime: Duration?,
+        envelope: ByteArray = ByteArray(0),
+        replaces: String? = null,
+    ): String {
+        val lifetimeMs = lifetime.toLifetimeMs()
         if (envelope.size > Limits.ENVELOPE_BYTES) throw invalid("envelope", "at most ${Limits.ENVELOPE_BYTES} bytes")
         val replaced = replaces?.let { parseId(it, "replaces") } ?: ByteString.EMPTY
         val step = LinkStep(Diagnosis.Stage.APPROVE, region, device)
-        return step.attempt { decision.approve(envelope.toByteString(), replaced) }
+        return step.attempt { decision.approve(envelope.toByteString(), replaced, lifetimeMs) }
     }
 
     /** Refuses the link. The companion gets [Reason.TICKET_DENIED]. It is safe to repeat after any failure. */

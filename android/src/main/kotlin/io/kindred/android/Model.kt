@@ -9,19 +9,39 @@ package io.kindred.android
  *   the real one.
  * @property platform The type of app, such as `android` or `web`, in at most 64 bytes.
  */
-public data class DeviceDescription(val name: String, val appVersion: String, val platform: String = "android")
+public data class DeviceDescription @JvmOverloads constructor(
+    val name: String,
+    val appVersion: String,
+    val platform: String = "android",
+)
 
 /**
- * This device's session.
+ * This device's session. [accountName], [isJoined] and [expiresAtMillis] come from the latest read of the account,
+ * which [Kindred.account] and [Kindred.watch] make. A link or a join also attempts one.
  *
- * @property account The id that was passed to [Kindred.signIn].
+ * @property account The user's id in your login.
  * @property id The session's id, which is also this phone's [Device.id].
+ * @property isPrimary True for the account's primary, and false for a companion.
+ * @property accountName The owner's name from your backend or login, or null. Display it as plain text.
+ * @property isJoined Whether the device joined by a login, without an approval.
+ * @property expiresAtMillis When the session is due to end, or null if it has no lifetime.
  */
-public data class Session(val account: String, val id: String)
+public data class Session @JvmOverloads constructor(
+    val account: String,
+    val id: String,
+    val isPrimary: Boolean = true,
+    val accountName: String? = null,
+    val isJoined: Boolean = false,
+    val expiresAtMillis: Long? = null,
+) {
+    /** Keeps the other properties. Code that was compiled against release 0.3.0 calls this overload. */
+    public fun copy(account: String = this.account, id: String = this.id): Session =
+        Session(account, id, isPrimary, accountName, isJoined, expiresAtMillis)
+}
 
 /** What this device has stored. */
 public sealed interface DeviceState {
-    /** The device has no session. A [Kindred.signIn] that was interrupted continues when it is called again. */
+    /** The device has no session. A sign-in, join or link that was interrupted continues when it is called again. */
     public data object New : DeviceState
 
     /**
@@ -33,9 +53,9 @@ public sealed interface DeviceState {
     public data class Recovering(val account: String, val recovery: Recovery) : DeviceState
 
     /**
-     * The device is the primary, as far as it knows. It learns of a sign-out with its next call.
+     * The device has a session, as far as it knows. It learns of a sign-out with its next call.
      *
-     * @property session The same session that [Kindred.signIn] has returned.
+     * @property session The session, as primary or companion.
      */
     public data class SignedIn(val session: Session) : DeviceState
 
@@ -53,14 +73,24 @@ public sealed interface DeviceState {
  * @property devices The live sessions, including this device's, ordered by link time.
  * @property companionLimit The most companions that the account may have.
  * @property isLocked Whether an operator or the app's backend has locked the account, which stops links and renewals.
- * @property recovery A pending request to replace this device as the primary, or null.
+ * @property recovery A pending request to replace the primary, or null.
+ * @property name The owner's name from your backend or login, or null. Display it as plain text.
  */
-public data class Account(
+public data class Account @JvmOverloads constructor(
     val devices: List<Device>,
     val companionLimit: Int,
     val isLocked: Boolean,
     val recovery: Recovery?,
-)
+    val name: String? = null,
+) {
+    /** Keeps the other properties. Code that was compiled against release 0.3.0 calls this overload. */
+    public fun copy(
+        devices: List<Device> = this.devices,
+        companionLimit: Int = this.companionLimit,
+        isLocked: Boolean = this.isLocked,
+        recovery: Recovery? = this.recovery,
+    ): Account = Account(devices, companionLimit, isLocked, recovery, name)
+}
 
 /**
  * A live session of the account.
@@ -70,11 +100,13 @@ public data class Account(
  * @property isPrimary True for the account's primary, and false for a companion.
  * @property isCurrent Whether this is the session of this phone.
  * @property isPinned Whether the session is protected from being unlinked by other companions.
- * @property approvedBy The id of the session that approved its link. It is null for a primary.
+ * @property approvedBy The id of the session that approved its link. It is null for a primary, and after a join.
  * @property linkedAtMillis When the session began.
  * @property lastSeenAtMillis When the device was last seen, accurate to a day.
+ * @property isJoined Whether the device joined by a login, without an approval.
+ * @property expiresAtMillis When the session is due to end, or null if it has no lifetime.
  */
-public data class Device(
+public data class Device @JvmOverloads constructor(
     val id: String,
     val description: DeviceDescription,
     val isPrimary: Boolean,
@@ -83,7 +115,32 @@ public data class Device(
     val approvedBy: String?,
     val linkedAtMillis: Long,
     val lastSeenAtMillis: Long,
-)
+    val isJoined: Boolean = false,
+    val expiresAtMillis: Long? = null,
+) {
+    /** Keeps the other properties. Code that was compiled against release 0.3.0 calls this overload. */
+    public fun copy(
+        id: String = this.id,
+        description: DeviceDescription = this.description,
+        isPrimary: Boolean = this.isPrimary,
+        isCurrent: Boolean = this.isCurrent,
+        isPinned: Boolean = this.isPinned,
+        approvedBy: String? = this.approvedBy,
+        linkedAtMillis: Long = this.linkedAtMillis,
+        lastSeenAtMillis: Long = this.lastSeenAtMillis,
+    ): Device = Device(
+        id,
+        description,
+        isPrimary,
+        isCurrent,
+        isPinned,
+        approvedBy,
+        linkedAtMillis,
+        lastSeenAtMillis,
+        isJoined,
+        expiresAtMillis,
+    )
+}
 
 /**
  * A request to replace the primary without its key.
@@ -112,17 +169,32 @@ public data class Recovery(
  * @property by The name of the device or operator that ended it, if known. It is untrusted text.
  * @property endedAtMillis When the session ended, or null if the cluster keeps only a stub of the tombstone.
  * @property message One sentence of English for the user.
+ * @property expired Whether the session reached the end of its lifetime. [reason] is then [Cause.SELF_LOGOUT].
+ * @property appReason Your backend's code for why it ended the session, if it passed `show_reason`.
+ * @property endReason The cluster's name for the cause, such as `USER_UNLINKED_FROM_PRIMARY` or `SESSION_EXPIRED`.
  */
-public data class SignOut(
+public data class SignOut @JvmOverloads constructor(
     val account: String,
     val reason: Cause,
     val by: String?,
     val endedAtMillis: Long?,
     val message: String,
+    val expired: Boolean = false,
+    val appReason: String? = null,
+    val endReason: String = reason.name,
 ) {
-    /** The ways in which a primary's session ends. */
+    /** Keeps the other properties. Code that was compiled against release 0.3.0 calls this overload. */
+    public fun copy(
+        account: String = this.account,
+        reason: Cause = this.reason,
+        by: String? = this.by,
+        endedAtMillis: Long? = this.endedAtMillis,
+        message: String = this.message,
+    ): SignOut = SignOut(account, reason, by, endedAtMillis, message, expired, appReason, endReason)
+
+    /** The ways in which a session ends. */
     public enum class Cause {
-        /** This device called [Kindred.signOut]. */
+        /** This device called [Kindred.signOut], or its session has [expired][SignOut.expired]. */
         SELF_LOGOUT,
 
         /** Another phone has become the primary. */
@@ -137,7 +209,7 @@ public data class SignOut(
         /** An operator or the app's backend reported the device as compromised. */
         KEY_COMPROMISED,
 
-        /** The tombstone has a reason that this library does not know for a primary. */
+        /** Any other way, such as an unlink of this companion. [SignOut.endReason] names it. */
         OTHER,
     }
 }

@@ -122,7 +122,7 @@ public enum class Reason {
     /** The call needs a session, and this device has none. */
     NOT_LINKED,
 
-    /** This device has a session in another account. */
+    /** This device has a session in another account, or called [Kindred.signIn] as a companion. */
     ALREADY_LINKED,
 
     /** The gateway serves another cluster than the one that this device belongs to. */

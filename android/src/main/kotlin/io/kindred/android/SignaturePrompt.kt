@@ -45,7 +45,7 @@ public class SignatureRequest internal constructor(
  * @property isBackground Whether the signature may be needed at any time, without an action of the user.
  */
 public enum class Purpose(public val isBackground: Boolean = false) {
-    /** [Kindred.signIn] or [Kindred.resumeSignIn]. */
+    /** A call that gets a session, such as [Kindred.signIn], [Kindred.join] or [Kindred.link], or cancels a link. */
     SIGN_IN,
 
     /** [Kindred.scan], which links nothing yet. */
@@ -78,7 +78,7 @@ public enum class Purpose(public val isBackground: Boolean = false) {
     /** A token or DPoP proof for the app's own API, in the background. */
     API_REQUEST(isBackground = true),
 
-    /** A check of this device's recovery, which is signed in the background every five minutes of the wait. */
+    /** The wait for this device's recovery or link, which is signed in the background every five minutes. */
     AWAIT_RECOVERY(isBackground = true),
 
     /** A handoff's heartbeat or watch, in the background. */

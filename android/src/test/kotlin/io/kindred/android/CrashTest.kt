@@ -68,6 +68,22 @@ class CrashTest {
     }
 
     @Test
+    fun link() = atEveryStep { fault ->
+        val phone = Phone()
+        val tablet = Phone()
+        val primary = phone.signIn().id
+        val approved = mutableListOf<String>()
+        suspend fun attempt() = tablet.kindred.link { pairing ->
+            if (approved.isEmpty()) approved += phone.kindred.scan(checkNotNull(pairing.qr)).approve(byteArrayOf(7))
+        }
+        fault.strike(tablet) { attempt() }
+        assertEquals(attempt().id, approved.single())
+        assertEquals(listOf(primary) + approved, tablet.deviceIds())
+        assertEquals(listOf<Byte>(7), tablet.kindred.envelope()?.toList())
+        assertEquals(1, tablet.keys.stored.size)
+    }
+
+    @Test
     fun `sign-out`() = atEveryStep { fault ->
         val phone = Phone()
         val account = phone.signIn().account

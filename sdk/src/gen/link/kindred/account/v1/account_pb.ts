@@ -11,7 +11,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file kindred/account/v1/account.proto.
  */
 export const file_kindred_account_v1_account: GenFile = /*@__PURE__*/
-  fileDesc(toBase64("%0a%20kindred/account/v1/account.proto%12%12kindred.account.v1%22%13%0a%11GetClusterRequest%22U%0a%0fGetClusterReply%12%0f%0a%07cluster%18%01%20%01%28%0c%12%0f%0a%07regions%18%02%20%03%28%09%12%0e%0a%06region%18%03%20%01%28%09%12%10%0a%08instance%18%04%20%01%28%0d2c%0a%07Account%12X%0a%0aGetCluster%12%25.kindred.account.v1.GetClusterRequest%1a%23.kindred.account.v1.GetClusterReplyb%06proto3"));
+  fileDesc(toBase64("\x0a\x20kindred/account/v1/account.proto\x12\x12kindred.account.v1\x22\x13\x0a\x11GetClusterRequest\x22\x22\x0a\x0fGetClusterReply\x12\x0f\x0a\x07cluster\x18\x01\x20\x01\x28\x0c2c\x0a\x07Account\x12X\x0a\x0aGetCluster\x12\x25.kindred.account.v1.GetClusterRequest\x1a\x23.kindred.account.v1.GetClusterReplyb\x06proto3"));
 
 /**
  * @generated from message kindred.account.v1.GetClusterRequest
@@ -34,21 +34,6 @@ export type GetClusterReply = Message<"kindred.account.v1.GetClusterReply"> & {
    * @generated from field: bytes cluster = 1;
    */
   cluster: Uint8Array;
-
-  /**
-   * @generated from field: repeated string regions = 2;
-   */
-  regions: string[];
-
-  /**
-   * @generated from field: string region = 3;
-   */
-  region: string;
-
-  /**
-   * @generated from field: uint32 instance = 4;
-   */
-  instance: number;
 };
 
 /**

@@ -15,7 +15,7 @@ import type { Message, UnknownEnum } from "@bufbuild/protobuf";
  * Describes the file kindred/pairing/v1/pairing.proto.
  */
 export const file_kindred_pairing_v1_pairing: GenFile = /*@__PURE__*/
-  fileDesc(toBase64("%0a%20kindred/pairing/v1/pairing.proto%12%12kindred.pairing.v1%227%0a%09Requester%12%2a%0a%06device%18%01%20%01%28%0b2%1a.kindred.session.v1.Device%22%c6%01%0a%11OpenTicketRequest%12.%0a%05proof%18%01%20%01%28%0b2%1f.kindred.session.v1.DeviceProof%12%12%0a%0adevice_key%18%02%20%01%28%0c%120%0a%09requester%18%03%20%01%28%0b2%1d.kindred.pairing.v1.Requester%12%2a%0a%06method%18%3c%20%01%28%0e2%1a.kindred.pairing.v1.Method%12%0f%0a%07account%18%3d%20%01%28%0c%22%8d%01%0a%0fOpenTicketReply%12%0e%0a%06ticket%18%01%20%01%28%0c%12%12%0a%0aqr_payload%18%04%20%01%28%09%12%18%0a%10reference_ttl_ms%18%05%20%01%28%04%12%15%0a%0dticket_ttl_ms%18%06%20%01%28%04%12%0c%0a%04code%18%3c%20%01%28%09%12%17%0a%0epolicy_version%18%ac%02%20%01%28%04%22%60%0a%12WatchTicketRequest%12%0e%0a%06ticket%18%01%20%01%28%0c%120%0a%05proof%18%03%20%01%28%0b2%1f.kindred.session.v1.DeviceProofH%00B%08%0a%06access%22%ec%02%0a%10WatchTicketReply%12.%0a%07offered%18%01%20%01%28%0b2%1b.kindred.pairing.v1.OfferedH%00%12.%0a%07scanned%18%02%20%01%28%0b2%1b.kindred.pairing.v1.ScannedH%00%120%0a%08approved%18%03%20%01%28%0b2%1c.kindred.pairing.v1.ApprovedH%00%12%2c%0a%06linked%18%04%20%01%28%0b2%1a.kindred.pairing.v1.LinkedH%00%12%2c%0a%07refused%18%05%20%01%28%0b2%19.kindred.error.v1.RefusalH%00%122%0a%09contested%18%3c%20%01%28%0b2%1d.kindred.pairing.v1.ContestedH%00%12%15%0a%0dticket_ttl_ms%18%06%20%01%28%04%12%16%0a%0eticket_version%18%07%20%01%28%04B%07%0a%05event%22E%0a%07Offered%12%12%0a%0aqr_payload%18%02%20%01%28%09%12%18%0a%10reference_ttl_ms%18%03%20%01%28%04%12%0c%0a%04code%18%3c%20%01%28%09%22%20%0a%07Scanned%12%15%0a%0cnumber_match%18%ac%02%20%01%28%08%22%0b%0a%09Contested%22%0a%0a%08Approved%22%a7%01%0a%06Linked%12%0f%0a%07account%18%01%20%01%28%0c%12%2c%0a%07receipt%18%02%20%01%28%0b2%1b.kindred.pairing.v1.Receipt%12%0f%0a%07session%18%03%20%01%28%0c%12%10%0a%08envelope%18%04%20%01%28%0c%12%29%0a%05token%18%82%01%20%01%28%0b2%19.kindred.session.v1.Token%12%10%0a%07listing%18%83%01%20%01%28%0c%22%22%0a%07Receipt%12%17%0a%0epolicy_version%18%ac%02%20%01%28%04%22U%0a%13CancelTicketRequest%12.%0a%05proof%18%01%20%01%28%0b2%1f.kindred.session.v1.DeviceProof%12%0e%0a%06ticket%18%02%20%01%28%0c%22%ae%01%0a%11CancelTicketReply%122%0a%09cancelled%18%01%20%01%28%0b2%1d.kindred.pairing.v1.CancelledH%00%12%2c%0a%06linked%18%02%20%01%28%0b2%1a.kindred.pairing.v1.LinkedH%00%12%2c%0a%07refused%18%03%20%01%28%0b2%19.kindred.error.v1.RefusalH%00B%09%0a%07outcome%22%0b%0a%09Cancelled%2a2%0a%06Method%12%16%0a%12METHOD_UNSPECIFIED%10%00%12%06%0a%02QR%10%01%12%08%0a%04CODE%10%022%a2%02%0a%07Pairing%12X%0a%0aOpenTicket%12%25.kindred.pairing.v1.OpenTicketRequest%1a%23.kindred.pairing.v1.OpenTicketReply%12%5d%0a%0bWatchTicket%12%26.kindred.pairing.v1.WatchTicketRequest%1a%24.kindred.pairing.v1.WatchTicketReply0%01%12%5e%0a%0cCancelTicket%12%27.kindred.pairing.v1.CancelTicketRequest%1a%25.kindred.pairing.v1.CancelTicketReplyb%06proto3"), [file_kindred_error_v1_error, file_kindred_session_v1_model]);
+  fileDesc(toBase64("\x0a\x20kindred/pairing/v1/pairing.proto\x12\x12kindred.pairing.v1\x227\x0a\x09Requester\x12\x2a\x0a\x06device\x18\x01\x20\x01\x28\x0b2\x1a.kindred.session.v1.Device\x22\xe4\x01\x0a\x11OpenTicketRequest\x12.\x0a\x05proof\x18\x01\x20\x01\x28\x0b2\x1f.kindred.session.v1.DeviceProof\x12\x12\x0a\x0adevice_key\x18\x02\x20\x01\x28\x0c\x120\x0a\x09requester\x18\x03\x20\x01\x28\x0b2\x1d.kindred.pairing.v1.Requester\x12\x2a\x0a\x06method\x18\x3c\x20\x01\x28\x0e2\x1a.kindred.pairing.v1.Method\x12\x0f\x0a\x07account\x18\x3d\x20\x01\x28\x0c\x12\x1c\x0a\x13session_lifetime_ms\x18\xa0\x06\x20\x01\x28\x04\x22\x8d\x01\x0a\x0fOpenTicketReply\x12\x0e\x0a\x06ticket\x18\x01\x20\x01\x28\x0c\x12\x12\x0a\x0aqr_payload\x18\x04\x20\x01\x28\x09\x12\x18\x0a\x10reference_ttl_ms\x18\x05\x20\x01\x28\x04\x12\x15\x0a\x0dticket_ttl_ms\x18\x06\x20\x01\x28\x04\x12\x0c\x0a\x04code\x18\x3c\x20\x01\x28\x09\x12\x17\x0a\x0epolicy_version\x18\xac\x02\x20\x01\x28\x04\x22\x60\x0a\x12WatchTicketRequest\x12\x0e\x0a\x06ticket\x18\x01\x20\x01\x28\x0c\x120\x0a\x05proof\x18\x03\x20\x01\x28\x0b2\x1f.kindred.session.v1.DeviceProofH\x00B\x08\x0a\x06access\x22\xec\x02\x0a\x10WatchTicketReply\x12.\x0a\x07offered\x18\x01\x20\x01\x28\x0b2\x1b.kindred.pairing.v1.OfferedH\x00\x12.\x0a\x07scanned\x18\x02\x20\x01\x28\x0b2\x1b.kindred.pairing.v1.ScannedH\x00\x120\x0a\x08approved\x18\x03\x20\x01\x28\x0b2\x1c.kindred.pairing.v1.ApprovedH\x00\x12\x2c\x0a\x06linked\x18\x04\x20\x01\x28\x0b2\x1a.kindred.pairing.v1.LinkedH\x00\x12\x2c\x0a\x07refused\x18\x05\x20\x01\x28\x0b2\x19.kindred.error.v1.RefusalH\x00\x122\x0a\x09contested\x18\x3c\x20\x01\x28\x0b2\x1d.kindred.pairing.v1.ContestedH\x00\x12\x15\x0a\x0dticket_ttl_ms\x18\x06\x20\x01\x28\x04\x12\x16\x0a\x0eticket_version\x18\x07\x20\x01\x28\x04B\x07\x0a\x05event\x22E\x0a\x07Offered\x12\x12\x0a\x0aqr_payload\x18\x02\x20\x01\x28\x09\x12\x18\x0a\x10reference_ttl_ms\x18\x03\x20\x01\x28\x04\x12\x0c\x0a\x04code\x18\x3c\x20\x01\x28\x09\x22\x20\x0a\x07Scanned\x12\x15\x0a\x0cnumber_match\x18\xac\x02\x20\x01\x28\x08\x22\x0b\x0a\x09Contested\x22\x0a\x0a\x08Approved\x22\xa7\x01\x0a\x06Linked\x12\x0f\x0a\x07account\x18\x01\x20\x01\x28\x0c\x12\x2c\x0a\x07receipt\x18\x02\x20\x01\x28\x0b2\x1b.kindred.pairing.v1.Receipt\x12\x0f\x0a\x07session\x18\x03\x20\x01\x28\x0c\x12\x10\x0a\x08envelope\x18\x04\x20\x01\x28\x0c\x12\x29\x0a\x05token\x18\x82\x01\x20\x01\x28\x0b2\x19.kindred.session.v1.Token\x12\x10\x0a\x07listing\x18\x83\x01\x20\x01\x28\x0c\x22\x22\x0a\x07Receipt\x12\x17\x0a\x0epolicy_version\x18\xac\x02\x20\x01\x28\x04\x22U\x0a\x13CancelTicketRequest\x12.\x0a\x05proof\x18\x01\x20\x01\x28\x0b2\x1f.kindred.session.v1.DeviceProof\x12\x0e\x0a\x06ticket\x18\x02\x20\x01\x28\x0c\x22L\x0a\x11CancelTicketReply\x12\x2c\x0a\x06linked\x18\x02\x20\x01\x28\x0b2\x1a.kindred.pairing.v1.LinkedH\x00B\x09\x0a\x07outcome\x2a2\x0a\x06Method\x12\x16\x0a\x12METHOD_UNSPECIFIED\x10\x00\x12\x06\x0a\x02QR\x10\x01\x12\x08\x0a\x04CODE\x10\x022\xa2\x02\x0a\x07Pairing\x12X\x0a\x0aOpenTicket\x12\x25.kindred.pairing.v1.OpenTicketRequest\x1a\x23.kindred.pairing.v1.OpenTicketReply\x12\x5d\x0a\x0bWatchTicket\x12\x26.kindred.pairing.v1.WatchTicketRequest\x1a\x24.kindred.pairing.v1.WatchTicketReply0\x01\x12\x5e\x0a\x0cCancelTicket\x12\x27.kindred.pairing.v1.CancelTicketRequest\x1a\x25.kindred.pairing.v1.CancelTicketReplyb\x06proto3"), [file_kindred_error_v1_error, file_kindred_session_v1_model]);
 
 /**
  * @generated from message kindred.pairing.v1.Requester
@@ -62,6 +62,11 @@ export type OpenTicketRequest = Message<"kindred.pairing.v1.OpenTicketRequest"> 
    * @generated from field: bytes account = 61;
    */
   account: Uint8Array;
+
+  /**
+   * @generated from field: uint64 session_lifetime_ms = 800;
+   */
+  sessionLifetimeMs: bigint;
 };
 
 /**
@@ -364,22 +369,10 @@ export type CancelTicketReply = Message<"kindred.pairing.v1.CancelTicketReply"> 
    */
   outcome: {
     /**
-     * @generated from field: kindred.pairing.v1.Cancelled cancelled = 1;
-     */
-    value: Cancelled;
-    case: "cancelled";
-  } | {
-    /**
      * @generated from field: kindred.pairing.v1.Linked linked = 2;
      */
     value: Linked;
     case: "linked";
-  } | {
-    /**
-     * @generated from field: kindred.error.v1.Refusal refused = 3;
-     */
-    value: Refusal;
-    case: "refused";
   } | { case: undefined; value?: undefined };
 };
 
@@ -389,19 +382,6 @@ export type CancelTicketReply = Message<"kindred.pairing.v1.CancelTicketReply"> 
  */
 export const CancelTicketReplySchema: GenMessage<CancelTicketReply> = /*@__PURE__*/
   messageDesc(file_kindred_pairing_v1_pairing, 12);
-
-/**
- * @generated from message kindred.pairing.v1.Cancelled
- */
-export type Cancelled = Message<"kindred.pairing.v1.Cancelled"> & {
-};
-
-/**
- * Describes the message kindred.pairing.v1.Cancelled.
- * Use `create(CancelledSchema)` to create a new message.
- */
-export const CancelledSchema: GenMessage<Cancelled> = /*@__PURE__*/
-  messageDesc(file_kindred_pairing_v1_pairing, 13);
 
 /**
  * @generated from enum kindred.pairing.v1.Method

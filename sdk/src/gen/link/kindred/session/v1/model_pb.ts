@@ -11,7 +11,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file kindred/session/v1/model.proto.
  */
 export const file_kindred_session_v1_model: GenFile = /*@__PURE__*/
-  fileDesc(toBase64("%0a%1ekindred/session/v1/model.proto%12%12kindred.session.v1%22E%0a%06Device%12%10%0a%08platform%18%01%20%01%28%09%12%13%0a%0bapp_version%18%02%20%01%28%09%12%14%0a%0cdisplay_name%18%03%20%01%28%0c%22%2c%0a%05Token%12%0b%0a%03jwt%18%01%20%01%28%09%12%16%0a%0erenew_after_ms%18%02%20%01%28%04%22%8d%01%0a%0bDeviceProof%12%0f%0a%07account%18%01%20%01%28%0c%12%0f%0a%07session%18%02%20%01%28%0c%12%12%0a%0arequest_id%18%03%20%01%28%0c%12%12%0a%0aauth_epoch%18%04%20%01%28%04%12%0d%0a%05nonce%18%05%20%01%28%0c%12%11%0a%09signature%18%06%20%01%28%0c%12%12%0a%0adevice_key%18%07%20%01%28%0cb%06proto3"));
+  fileDesc(toBase64("\x0a\x1ekindred/session/v1/model.proto\x12\x12kindred.session.v1\x22E\x0a\x06Device\x12\x10\x0a\x08platform\x18\x01\x20\x01\x28\x09\x12\x13\x0a\x0bapp_version\x18\x02\x20\x01\x28\x09\x12\x14\x0a\x0cdisplay_name\x18\x03\x20\x01\x28\x0c\x22\x2c\x0a\x05Token\x12\x0b\x0a\x03jwt\x18\x01\x20\x01\x28\x09\x12\x16\x0a\x0erenew_after_ms\x18\x02\x20\x01\x28\x04\x22\x8d\x01\x0a\x0bDeviceProof\x12\x0f\x0a\x07account\x18\x01\x20\x01\x28\x0c\x12\x0f\x0a\x07session\x18\x02\x20\x01\x28\x0c\x12\x12\x0a\x0arequest_id\x18\x03\x20\x01\x28\x0c\x12\x12\x0a\x0aauth_epoch\x18\x04\x20\x01\x28\x04\x12\x0d\x0a\x05nonce\x18\x05\x20\x01\x28\x0c\x12\x11\x0a\x09signature\x18\x06\x20\x01\x28\x0c\x12\x12\x0a\x0adevice_key\x18\x07\x20\x01\x28\x0cb\x06proto3"));
 
 /**
  * @generated from message kindred.session.v1.Device

@@ -11,7 +11,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file kindred/session/v1/nonces.proto.
  */
 export const file_kindred_session_v1_nonces: GenFile = /*@__PURE__*/
-  fileDesc(toBase64("%0a%1fkindred/session/v1/nonces.proto%12%12kindred.session.v1%22l%0a%0fGetNonceRequest%12%14%0a%0adevice_key%18%01%20%01%28%0cH%00%12%10%0a%06ticket%18%02%20%01%28%0cH%00%12%11%0a%07account%18%03%20%01%28%0cH%00%12%13%0a%0bhome_region%18%04%20%01%28%09B%09%0a%07subject%22/%0a%0dGetNonceReply%12%0d%0a%05nonce%18%01%20%01%28%0c%12%0f%0a%07cluster%18%04%20%01%28%0c2%5c%0a%06Nonces%12R%0a%08GetNonce%12%23.kindred.session.v1.GetNonceRequest%1a%21.kindred.session.v1.GetNonceReplyb%06proto3"));
+  fileDesc(toBase64("\x0a\x1fkindred/session/v1/nonces.proto\x12\x12kindred.session.v1\x22l\x0a\x0fGetNonceRequest\x12\x14\x0a\x0adevice_key\x18\x01\x20\x01\x28\x0cH\x00\x12\x10\x0a\x06ticket\x18\x02\x20\x01\x28\x0cH\x00\x12\x11\x0a\x07account\x18\x03\x20\x01\x28\x0cH\x00\x12\x13\x0a\x0bhome_region\x18\x04\x20\x01\x28\x09B\x09\x0a\x07subject\x22/\x0a\x0dGetNonceReply\x12\x0d\x0a\x05nonce\x18\x01\x20\x01\x28\x0c\x12\x0f\x0a\x07cluster\x18\x04\x20\x01\x28\x0c2\x5c\x0a\x06Nonces\x12R\x0a\x08GetNonce\x12\x23.kindred.session.v1.GetNonceRequest\x1a\x21.kindred.session.v1.GetNonceReplyb\x06proto3"));
 
 /**
  * @generated from message kindred.session.v1.GetNonceRequest

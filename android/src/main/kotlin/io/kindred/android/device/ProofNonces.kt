@@ -17,6 +17,9 @@ internal sealed interface Topic {
 
     data class Ticket(val ticket: ByteString) : Topic
 
+    /** The ticket that this device is about to open. */
+    data class NewTicket(val deviceKey: ByteString) : Topic
+
     /** The unknown ticket of a typed code. The account's shard is the likeliest to hold it. */
     data class Code(val account: Account) : Topic
 }
@@ -33,7 +36,8 @@ internal class ProofNonces(private val gateway: Gateway) {
 
     suspend fun get(topic: Topic, operation: Operation): ByteString {
         val ageMillis = abs(System.currentTimeMillis() - (latest[topic]?.atMillis ?: 0))
-        if (ageMillis >= Limits.NONCE_AGE.inWholeMilliseconds) {
+        val maxAge = if (topic is Topic.NewTicket) Limits.OPEN_NONCE_AGE else Limits.NONCE_AGE
+        if (ageMillis >= maxAge.inWholeMilliseconds) {
             try {
                 val call = PlainCall(Methods.GET_NONCE, request(topic).build())
                 keep(topic, gateway.once(call, operation.step(gateway.optionalStep)).nonce)
@@ -47,6 +51,7 @@ internal class ProofNonces(private val gateway: Gateway) {
     private fun request(topic: Topic): GetNonceRequest.Builder = when (topic) {
         is Topic.Account -> GetNonceRequest.newBuilder().setAccount(topic.account).setHomeRegion(topic.homeRegion)
         is Topic.Ticket -> GetNonceRequest.newBuilder().setTicket(topic.ticket)
+        is Topic.NewTicket -> GetNonceRequest.newBuilder().setDeviceKey(topic.deviceKey)
         is Topic.Code -> request(topic.account)
     }
 }

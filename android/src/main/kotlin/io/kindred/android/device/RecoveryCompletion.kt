@@ -59,9 +59,8 @@ internal class RecoveryCompletion(private val client: Client, confirmIncident: S
             operation = client.operation(Purpose.AWAIT_RECOVERY)
         }
         if (!record.hasSignedIn()) throw ended()
-        if (record.signedIn.account == account) return record.signedIn.toSession()
-        val advice = "this device has a session in another account; call signOut first, or use another storage"
-        throw KindredException.Refused(Reason.ALREADY_LINKED, advice)
+        if (record.signedIn.account != account) throw inAnotherAccount()
+        return record.toSession()
     }
 
     /** Asks the cluster once, stores an outcome, and returns the time left. The caller holds the enrollment lock. */

@@ -1,59 +1,74 @@
 package io.kindred.android.device
 
-import com.google.protobuf.ByteString
 import io.kindred.account.v1.RegisterRequest
 import io.kindred.account.v1.StartRecoveryRequest
 import io.kindred.android.KindredException
-import io.kindred.android.Limits
+import io.kindred.android.Pairing
 import io.kindred.android.Purpose
 import io.kindred.android.Reason
 import io.kindred.android.Recovery
 import io.kindred.android.Session
+import io.kindred.android.companion.Join
+import io.kindred.android.companion.Link
+import io.kindred.android.companion.cancelPairing
+import io.kindred.android.companion.describeSession
 import io.kindred.android.encoding.Arguments
-import io.kindred.android.encoding.isHeaderWord
 import io.kindred.android.encoding.randomId
-import io.kindred.android.encoding.utf8
 import io.kindred.android.incompleteReply
-import io.kindred.android.invalid
-import io.kindred.android.session.Identity
 import io.kindred.android.session.toProto
 import io.kindred.android.stored.DeviceRecord
 import io.kindred.android.stored.StoredKey
 import io.kindred.android.stored.StoredRecovery
 import io.kindred.android.stored.StoredRegistration
-import io.kindred.android.stored.StoredSession
 import io.kindred.android.transport.Methods
 import io.kindred.android.transport.Operation
-import io.kindred.android.withAdvice
-import io.kindred.session.v1.DeviceProof
 import kotlinx.coroutines.sync.withLock
 
 /** What a phone does after the app's own login, whether or not the account exists. */
 internal class SignIn(
     private val client: Client,
-    accountId: String,
-    ownerToken: String?,
+    private val login: Login,
     private val endCompanions: Boolean?,
     confirmIncident: String?,
 ) {
     private val store = client.store
-    private val account = accountId.utf8()
-    private val jwt = ownerToken.orEmpty().trim { it.isWhitespace() || it == '\ufeff' }
-    private val ownerHeaders = if (jwt.isEmpty()) emptyMap() else mapOf("Authorization" to "Bearer $jwt")
+    private val account = login.account
     private val completion = RecoveryCompletion(client, confirmIncident)
-
-    init {
-        if (account.size() !in 1..Limits.ACCOUNT_BYTES) throw invalid("account", "1 to ${Limits.ACCOUNT_BYTES} bytes")
-        if (jwt.isNotEmpty() && !isHeaderWord(jwt)) throw invalid("ownerToken", "a JWT in compact form")
-    }
 
     suspend fun run(onWaiting: suspend (Recovery) -> Unit): Session {
         val operation = client.enrollment.withLock { client.operation(Purpose.SIGN_IN).also { start(it) } }
-        return completion.await(account, operation, onWaiting)
+        val session = completion.await(account, operation, onWaiting)
+        if (session.isPrimary) return session
+        val advice = "this device is a companion; call signOut first to make it the primary, or use signInOrJoin"
+        throw KindredException.Refused(Reason.ALREADY_LINKED, advice)
+    }
+
+    /** Becomes the primary only if the account has none. */
+    suspend fun runOrJoin(onWaiting: suspend (Recovery) -> Unit, onPairing: suspend (Pairing) -> Unit): Session {
+        val join = Join(client, login, lifetime = null, needsPrimary = true)
+        Link(client, join.terms, onPairing).enroll { startOrJoin(join, it) }
+        completion.await(account, client.operation(Purpose.SIGN_IN), onWaiting)
+        return client.describeSession(account)
+    }
+
+    /** Returns false if a sibling must approve. */
+    private suspend fun startOrJoin(join: Join, operation: Operation): Boolean {
+        if (registerIfFree(client.signer.obtainKey(), operation)) return true
+        val outcome = join.send(operation)
+        if (outcome != Join.Outcome.NO_PRIMARY) return outcome == Join.Outcome.JOINED
+        recover(client.signer.obtainKey(), operation)
+        val started = store.read().recovering
+        if (started.pending.readyInMs == 0L) return true
+        // The wait may mean that another device has just become the primary, which this call must not replace.
+        store.update { clearRecovering() }
+        val second = join.send(operation)
+        if (second == Join.Outcome.NO_PRIMARY) store.update { setRecovering(started) }
+        return second != Join.Outcome.NEEDS_APPROVAL
     }
 
     /** Stores the session, or the recovery to wait for. */
     private suspend fun start(operation: Operation) {
+        client.cancelPairing(operation)
         val record = refresh(operation)
         if (record.hasSignedIn()) return
         val recovering = record.recovering
@@ -61,37 +76,29 @@ internal class SignIn(
         if (recovering.account == account && isSameChoice) return
         client.cluster(operation)
         val key = client.signer.obtainKey()
-        try {
-            register(key, operation)
-        } catch (error: KindredException.Refused) {
-            if (jwt.isEmpty() && error.metadata["credential"] == "owner_token") {
-                throw error.withAdvice("the gateway needs the user's login; pass its JWT as ownerToken")
-            }
-            if (error.reason != Reason.ACCOUNT_EXISTS || "deleted" in error.metadata) throw error
-            return recover(key, operation)
-        }
+        if (!registerIfFree(key, operation)) return recover(key, operation)
         // The stored reply to an earlier Register may name a session that has ended since.
         if (record.registration.account == account) start(operation)
     }
 
     /** The stored session or recovery may have ended while the app was closed, and may be why the user logged in. */
     private suspend fun refresh(operation: Operation): DeviceRecord {
-        val record = store.update {}
-        // A renewal takes two round trips: GetNonce and RenewToken.
-        val renewal = operation.step(client.gateway.optionalStep * 2)
+        val record = client.refreshSession(operation)
         try {
-            if (record.hasSignedIn()) Identity(client, record).tokens.renewNow(renewal)
             if (record.hasRecovering()) completion.check(record.key, record.recovering.account, operation)
-        } catch (_: KindredException.SignedOut) {
-            // The tombstone is stored, so this sign-in gets a new key.
-        } catch (error: KindredException.Unavailable) {
-            // Without an answer, a session counts as live.
-            if (!record.hasSignedIn()) throw error
         } catch (error: KindredException.Refused) {
-            val isUnusable = error.reason == Reason.CLUSTER_MISMATCH || error.reason == Reason.PROOF_INVALID
-            if (isUnusable || store.read().hasRecovering()) throw error
+            if (store.read().hasRecovering()) throw error
         }
         return store.read()
+    }
+
+    /** Returns false if the account exists. */
+    private suspend fun registerIfFree(key: StoredKey, operation: Operation): Boolean = try {
+        register(key, operation)
+        true
+    } catch (error: KindredException.Refused) {
+        if (error.reason != Reason.ACCOUNT_EXISTS || "deleted" in error.metadata) throw login.explain(error)
+        false
     }
 
     private suspend fun register(key: StoredKey, operation: Operation) {
@@ -100,8 +107,9 @@ internal class SignIn(
         fresh.device = client.device.toProto()
         val intent = store.update { if (registration.account != account) setRegistration(fresh) }.registration
         val message = RegisterRequest.newBuilder().setAccount(account).setDeviceKey(key.compressed)
+        val arguments = Arguments.register(account, key.compressed, intent.device)
         val request =
-            SignedRequest(Methods.REGISTER, Arguments.register(account, key.compressed, intent.device), ownerHeaders) {
+            SignedRequest(Methods.REGISTER, arguments, login.headers) {
                 message.setDevice(intent.device).setProof(it)
             }
         try {
@@ -119,7 +127,7 @@ internal class SignIn(
         val message = StartRecoveryRequest.newBuilder().setDeviceKey(key.compressed).setDevice(device)
         message.endCompanions = endCompanions ?: false
         val arguments = Arguments.startRecovery(account, key.compressed, device, message.endCompanions)
-        val request = SignedRequest(Methods.START_RECOVERY, arguments, ownerHeaders) { message.setProof(it) }
+        val request = SignedRequest(Methods.START_RECOVERY, arguments, login.headers) { message.setProof(it) }
         try {
             val reply = client.gateway.unary(client.enrollmentCall(key, account, request), operation)
             if (!reply.hasRecovery()) throw incompleteReply("recovery")
@@ -137,21 +145,4 @@ internal class SignIn(
             }
         }
     }
-}
-
-/** A call by a key that has no session yet. */
-internal fun <Reply : Any> Client.enrollmentCall(
-    key: StoredKey,
-    account: ByteString,
-    request: SignedRequest<Reply>,
-    requestId: ByteString = randomId(),
-): SignedCall<Reply> {
-    val caller = DeviceProof.newBuilder().setAccount(account).setRequestId(requestId).build()
-    return SignedCall(this, key, caller, Topic.Account(account), request)
-}
-
-internal suspend fun Store.storeSession(account: ByteString, id: ByteString, homeRegion: String, authEpoch: Long) {
-    if (id.size() != Limits.ID_BYTES) throw incompleteReply("session")
-    val session = StoredSession.newBuilder().setAccount(account).setId(id).setHomeRegion(homeRegion)
-    update { clearRegistration().setSignedIn(session.setAuthEpoch(authEpoch)) }
 }

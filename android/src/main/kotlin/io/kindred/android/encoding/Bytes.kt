@@ -27,6 +27,8 @@ internal fun decodeBase64(text: String): ByteString? = okio.ByteString.decodeBas
 internal fun decodeHex(text: String): ByteString =
     ByteArray(text.length / 2) { text.substring(2 * it, 2 * it + 2).toInt(16).toByte() }.toByteString()
 
+internal fun isHex(text: String): Boolean = HEX.matches(text)
+
 internal fun isId(text: String): Boolean = text.length == 2 * Limits.ID_BYTES && HEX.matches(text)
 
 internal fun parseId(text: String, field: String): ByteString =

@@ -14,6 +14,7 @@ import io.kindred.android.transport.Operation
 import io.kindred.android.transport.StreamItem
 import io.kindred.session.v1.ListSessionsReply
 import io.kindred.session.v1.ListSessionsRequest
+import io.kindred.session.v1.Role
 import io.kindred.session.v1.SetChange
 import io.kindred.session.v1.WatchAccountReply
 import io.kindred.session.v1.WatchAccountRequest
@@ -33,7 +34,9 @@ internal suspend fun Identity.list(operation: Operation): ListSessionsReply {
 
 private suspend fun Identity.remember(view: ListSessionsReply) = cache {
     clearDevices().addAllDevices(view.sessionsList)
-    setAuthEpoch(view.authEpoch).setHomeRegion(view.homeRegion)
+    setAuthEpoch(view.authEpoch).setHomeRegion(view.homeRegion).setAccountName(view.accountName)
+    // A session that was found again after a lost reply has only an assumed role.
+    view.sessionsList.find { it.session == session }?.let { setIsCompanion(it.role == Role.COMPANION) }
 }
 
 internal suspend fun Identity.toAccount(
@@ -42,7 +45,7 @@ internal suspend fun Identity.toAccount(
 ): Account {
     val clockAheadMs = record().clockAheadMs
     val devices = view.sessionsList.map { it.toDevice(session, clockAheadMs) }
-    return Account(devices, view.companionLimit, view.locked, recovery)
+    return Account(devices, view.companionLimit, view.locked, recovery, view.accountName.ifEmpty { null })
 }
 
 /** Streams the account's events. Each connection resumes from the versions that [view] returns then. */
@@ -139,7 +142,7 @@ internal class AccountWatch(private val me: Identity, private val events: FlowCo
         val records = event.records
         if (records.setVersion != view.setVersion) return null
         val next = view.toBuilder().setRecordVersion(records.recordVersion).setAuthEpoch(records.authEpoch)
-        next.setLocked(records.locked).setCompanionLimit(records.companionLimit)
+        next.setLocked(records.locked).setCompanionLimit(records.companionLimit).setAccountName(records.accountName)
         if (records.hasRecovery()) next.recovery = records.recovery else next.clearRecovery()
         return next.clearSessions().addAllSessions(records.sessionsList).build()
     }

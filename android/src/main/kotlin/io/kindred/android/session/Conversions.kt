@@ -5,19 +5,21 @@ import com.google.protobuf.ByteString
 import io.kindred.android.Device
 import io.kindred.android.DeviceDescription
 import io.kindred.android.DeviceState
+import io.kindred.android.Limits
 import io.kindred.android.Recovery
 import io.kindred.android.Session
 import io.kindred.android.SignOut
 import io.kindred.android.encoding.checkCode
 import io.kindred.android.encoding.hex
 import io.kindred.android.encoding.utf8
+import io.kindred.android.invalid
 import io.kindred.android.stored.DeviceRecord
 import io.kindred.android.stored.StoredRecovery
-import io.kindred.android.stored.StoredSession
 import io.kindred.session.v1.EndReason
 import io.kindred.session.v1.PendingRecovery
 import io.kindred.session.v1.Role
 import io.kindred.session.v1.SessionRecord
+import kotlin.time.Duration
 import io.kindred.session.v1.Device as DeviceMessage
 
 internal fun DeviceDescription.toProto(): DeviceMessage =
@@ -25,7 +27,22 @@ internal fun DeviceDescription.toProto(): DeviceMessage =
 
 internal fun DeviceMessage.toDescription() = DeviceDescription(displayName.toStringUtf8(), appVersion, platform)
 
-internal fun StoredSession.toSession() = Session(account.toStringUtf8(), id.hex())
+internal fun Duration?.toLifetimeMs(): Long {
+    if (this != null && this !in Limits.SESSION_LIFETIME) throw invalid("lifetime", "1 s to 365 days")
+    return this?.inWholeMilliseconds ?: 0
+}
+
+internal fun DeviceRecord.toSession(): Session {
+    val own = signedIn.devicesList.find { it.session == signedIn.id }?.toDevice(signedIn.id, clockAheadMs)
+    return Session(
+        account = signedIn.account.toStringUtf8(),
+        id = signedIn.id.hex(),
+        isPrimary = !signedIn.isCompanion,
+        accountName = signedIn.accountName.ifEmpty { null },
+        isJoined = own?.isJoined ?: false,
+        expiresAtMillis = own?.expiresAtMillis,
+    )
+}
 
 internal fun SessionRecord.toDevice(own: ByteString, clockAheadMs: Long) = Device(
     id = session.hex(),
@@ -36,6 +53,8 @@ internal fun SessionRecord.toDevice(own: ByteString, clockAheadMs: Long) = Devic
     approvedBy = linkedBy.hex().ifEmpty { null },
     linkedAtMillis = linkedWallMs + clockAheadMs,
     lastSeenAtMillis = maxOf(seenWallMs, linkedWallMs) + clockAheadMs,
+    isJoined = joined,
+    expiresAtMillis = if (lifetimeMs == 0L) null else linkedWallMs + lifetimeMs + clockAheadMs,
 )
 
 internal fun PendingRecovery.toRecovery(receivedAtMillis: Long = System.currentTimeMillis()) = Recovery(
@@ -50,7 +69,7 @@ internal fun PendingRecovery.toRecovery(receivedAtMillis: Long = System.currentT
 internal fun StoredRecovery.toRecovery() = pending.toRecovery(receivedAtMs)
 
 internal fun DeviceRecord.toState(): DeviceState = when {
-    hasSignedIn() -> DeviceState.SignedIn(signedIn.toSession())
+    hasSignedIn() -> DeviceState.SignedIn(toSession())
     hasRecovering() -> DeviceState.Recovering(recovering.account.toStringUtf8(), recovering.toRecovery())
     hasSignedOut() -> DeviceState.SignedOut(toSignOut())
     else -> DeviceState.New
@@ -59,15 +78,32 @@ internal fun DeviceRecord.toState(): DeviceState = when {
 internal fun DeviceRecord.toSignOut(): SignOut {
     val tombstone = signedOut.tombstone
     val (cause, message) = SIGN_OUTS[tombstone.reason] ?: (SignOut.Cause.OTHER to "This device was signed out.")
-    val endedAtMillis = if (tombstone.wallMs == 0L) null else tombstone.wallMs + clockAheadMs
-    val actor = signedOut.actorName.ifEmpty { null }
-    return SignOut(signedOut.account.toStringUtf8(), cause, actor, endedAtMillis, message)
+    val hasLostPrimary = cause == SignOut.Cause.PRIMARY_REPLACED && signedOut.wasCompanion
+    return SignOut(
+        account = signedOut.account.toStringUtf8(),
+        reason = cause,
+        by = signedOut.actorName.takeUnless { it.isEmpty() || tombstone.expired },
+        endedAtMillis = if (tombstone.wallMs == 0L) null else tombstone.wallMs + clockAheadMs,
+        message = when {
+            tombstone.expired -> "This device was signed in for a limited time, which has ended."
+            hasLostPrimary -> "The account's primary device was replaced."
+            else -> message
+        },
+        expired = tombstone.expired,
+        appReason = tombstone.appReason.ifEmpty { null },
+        endReason = if (tombstone.expired) "SESSION_EXPIRED" else tombstone.reason.name,
+    )
 }
 
 private val SIGN_OUTS =
     mapOf(
         EndReason.SELF_LOGOUT to (SignOut.Cause.SELF_LOGOUT to "You signed out on this device."),
         EndReason.PRIMARY_REPLACED to (SignOut.Cause.PRIMARY_REPLACED to "Another phone has replaced this one."),
+        EndReason.USER_UNLINKED_FROM_PRIMARY to (SignOut.Cause.OTHER to "Your primary device unlinked this one."),
+        EndReason.USER_UNLINKED_FROM_SIBLING to (SignOut.Cause.OTHER to "Another of your devices unlinked this one."),
+        EndReason.LOGOUT_OTHERS to (SignOut.Cause.OTHER to "All linked devices were signed out."),
+        EndReason.REPLACED_BY_LINK to (SignOut.Cause.OTHER to "A newly linked device has replaced this one."),
+        EndReason.COMPANION_IDLE to (SignOut.Cause.OTHER to "This device was signed out after a long time unused."),
         EndReason.ADMIN_REVOKED to (SignOut.Cause.ADMIN_REVOKED to "The service signed this device out."),
         EndReason.ACCOUNT_DELETED to (SignOut.Cause.ACCOUNT_DELETED to "The account was deleted."),
         EndReason.CREDENTIAL_COMPROMISED to

@@ -28,6 +28,7 @@ internal class Identity(val client: Client, record: DeviceRecord) {
     val account: ByteString = record.signedIn.account
     val session: ByteString = if (record.hasSignedIn()) record.signedIn.id else throw withoutSession(record)
     val homeRegion: String = record.signedIn.homeRegion
+    val isCompanion: Boolean = record.signedIn.isCompanion
     val key: StoredKey = record.key
     val accountTopic = Topic.Account(account, homeRegion)
     val tokens = Tokens(this)
@@ -69,7 +70,7 @@ internal class Identity(val client: Client, record: DeviceRecord) {
             ended.actorName = actor?.device?.displayName?.toStringUtf8() ?: tombstone.actorOperator
             ended.hasEndedCompanions = tombstone.reason == EndReason.ACCOUNT_DELETED ||
                 (tombstone.reason == EndReason.SELF_LOGOUT && signedIn.signOutEndsCompanions)
-            setSignedOut(ended)
+            setSignedOut(ended.setWasCompanion(signedIn.isCompanion))
             retireKey()
         }
         return true
@@ -118,5 +119,5 @@ internal class Identity(val client: Client, record: DeviceRecord) {
 private fun withoutSession(record: DeviceRecord): KindredException {
     if (record.hasSignedOut()) return KindredException.SignedOut(record.toSignOut())
     val advice = if (record.hasSignedIn()) "the call belongs to an earlier session" else "this device has no session"
-    return KindredException.Refused(Reason.NOT_LINKED, "$advice; call signIn, and start again")
+    return KindredException.Refused(Reason.NOT_LINKED, "$advice; call signIn, join or link, and start again")
 }

@@ -1,6 +1,7 @@
-// The changes that the primary makes to its account.
+// The changes that a device makes to its account.
 package io.kindred.android.session
 
+import com.google.protobuf.ByteString
 import io.kindred.account.v1.ApproveRecoveryRequest
 import io.kindred.account.v1.CancelRecoveryRequest
 import io.kindred.account.v1.DeleteRequest
@@ -25,24 +26,29 @@ import io.kindred.android.transport.Operation
 import io.kindred.android.withAdvice
 import io.kindred.session.v1.Tombstone
 import io.kindred.session.v1.UnlinkOthersRequest
+import io.kindred.session.v1.UnlinkReply
 import io.kindred.session.v1.UnlinkRequest
 
 internal suspend fun Identity.unlink(id: String): UnlinkResult {
     val target = parseId(id, "id")
     if (target == session) {
-        throw KindredException.Refused(Reason.CALLER_NOT_ALLOWED, "the primary cannot be unlinked; call signOut")
+        throw KindredException.Refused(Reason.CALLER_NOT_ALLOWED, "this device cannot unlink itself; call signOut")
     }
-    val request =
-        SignedRequest(Methods.UNLINK, Arguments.of(account, target)) {
-            UnlinkRequest.newBuilder().setProof(it).setSession(target).setHomeRegion(homeRegion)
-        }
-    val reply = send(client.operation(Purpose.UNLINK), request)
+    val reply = sendUnlink(target, Purpose.UNLINK)
     if (!reply.hasTombstone()) return UnlinkResult.SUSPENDED
     cache {
         val kept = devicesList.filter { it.session != target }
         clearDevices().addAllDevices(kept)
     }
     return UnlinkResult.ENDED
+}
+
+private suspend fun Identity.sendUnlink(target: ByteString, purpose: Purpose): UnlinkReply {
+    val request =
+        SignedRequest(Methods.UNLINK, Arguments.of(account, target)) {
+            UnlinkRequest.newBuilder().setProof(it).setSession(target).setHomeRegion(homeRegion)
+        }
+    return send(client.operation(purpose), request)
 }
 
 internal suspend fun Identity.unlinkOthers(incident: String?) {
@@ -92,12 +98,20 @@ internal suspend fun Identity.objectToRecovery(recovery: String): Boolean {
 /** After a crash or a lost reply, the session's next call finds the tombstone. */
 internal suspend fun Client.signOut(endCompanions: Boolean, incident: String?) {
     try {
-        identity().signOutPrimary(endCompanions, confirmHeaders(incident))
+        val me = identity()
+        val headers = confirmHeaders(incident)
+        if (me.isCompanion) me.signOutCompanion(endCompanions) else me.signOutPrimary(endCompanions, headers)
     } catch (error: KindredException.SignedOut) {
         if (!endCompanions || store.read().signedOut.hasEndedCompanions) return
         val advice = "this device is already signed out, and companions may remain; call signIn with endCompanions"
         throw KindredException.SignedOut(error.signOut, advice)
     }
+}
+
+private suspend fun Identity.signOutCompanion(endCompanions: Boolean) {
+    val advice = "only the primary can use endCompanions; on a companion, call unlinkOthers and then signOut"
+    if (endCompanions) throw KindredException.Refused(Reason.CALLER_NOT_ALLOWED, advice)
+    applyOwnTombstone(listOf(sendUnlink(session, Purpose.SIGN_OUT).tombstone))
 }
 
 private suspend fun Identity.signOutPrimary(endCompanions: Boolean, headers: Map<String, String>) {

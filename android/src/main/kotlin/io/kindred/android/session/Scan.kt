@@ -73,7 +73,7 @@ private suspend fun Identity.lookAtAccount(awaitsRequest: Boolean): ByteString? 
         val view = list(Operation(Purpose.READ_ACCOUNT, client.gateway.optionalStep))
         if (!awaitsRequest) return null
         val events = accountStream { view }.filterIsInstance<StreamItem.Message<WatchAccountReply>>()
-        val event = withTimeoutOrNull(client.gateway.optionalStep) { events.first { it.reply.hasLinkRequested() } }
+        val event = withTimeoutOrNull(client.gateway.codeRequest) { events.first { it.reply.hasLinkRequested() } }
         return event?.reply?.linkRequested?.ticket
     } catch (_: KindredException) {
         // The scan works without this, and reports any failure that also concerns it.
@@ -96,9 +96,9 @@ internal class Decision(
     private var approval: Pair<Approval, Call<ApproveTicketReply>>? = null
     private var denial: Call<DenyTicketReply>? = null
 
-    suspend fun approve(envelope: ByteString, replaces: ByteString): String = lock.withLock {
+    suspend fun approve(envelope: ByteString, replaces: ByteString, sessionLifetimeMs: Long): String = lock.withLock {
         val operation = client.operation(Purpose.APPROVE)
-        val terms = terms(envelope, replaces)
+        val terms = terms(envelope, replaces, sessionLifetimeMs)
         val call = approval?.takeIf { it.first == terms }?.second ?: sign(terms, envelope, operation)
         approval = terms to call
         val reply = send(call, operation) { approval = null }
@@ -127,7 +127,7 @@ internal class Decision(
             throw error
         }
 
-    private fun terms(envelope: ByteString, replaces: ByteString): Approval = Approval
+    private fun terms(envelope: ByteString, replaces: ByteString, sessionLifetimeMs: Long): Approval = Approval
         .newBuilder()
         .setAccount(me.account)
         .setAuthEpoch(scanned.authEpoch)
@@ -137,11 +137,13 @@ internal class Decision(
         .setApprover(me.session)
         .setEnvelopeHash(envelope.sha256())
         .setLifetimeMs(scanned.ticketTtlMs)
+        .setSessionLifetimeMs(sessionLifetimeMs)
         .build()
 
     private suspend fun sign(terms: Approval, envelope: ByteString, operation: Operation): Call<ApproveTicketReply> {
         val bytes = approvalBytes(client.cluster(operation), terms)
-        val signed = terms.toBuilder().setSignature(me.signing { client.signer.sign(me.key, bytes, operation) })
+        val signature = me.signing { client.signer.sign(me.key, bytes, operation) }
+        val signed = terms.toBuilder().setSignature(signature)
         val message = ApproveTicketRequest.newBuilder().setApproval(signed).setEnvelope(envelope)
         message.number = number.orEmpty()
         val request = SignedRequest(Methods.APPROVE_TICKET, Arguments.approve(terms, number)) { message.setProof(it) }

@@ -10,7 +10,12 @@ import io.kindred.status.v1.DiagnoseRequest
 import io.kindred.status.v1.Stage
 
 /** Where a link failed. Pairings are counted under the companion's app, which only a successful scan reveals. */
-internal class LinkStep(val stage: Diagnosis.Stage, val region: String, val companion: DeviceDescription? = null) {
+internal class LinkStep(
+    val stage: Diagnosis.Stage,
+    val region: String,
+    val companion: DeviceDescription? = null,
+    val isRequester: Boolean = false,
+) {
     /** Runs the step, and records it in a failure. */
     suspend fun <T> attempt(work: suspend () -> T): T = try {
         work()
@@ -38,7 +43,11 @@ internal suspend fun Client.report(failure: KindredException?, givenStage: Diagn
     report.region = step?.region ?: report.homeRegion
     report.scope = failure?.metadata?.get("scope").orEmpty()
     failure?.metadata?.get("policy_version")?.toLongOrNull()?.let(report::setPolicyVersion)
-    val isApprover = stage != null && stage != Diagnosis.Stage.SESSION
+    val isApprover = when (stage) {
+        Diagnosis.Stage.SCAN, Diagnosis.Stage.APPROVE -> !(step?.isRequester ?: record?.hasPairing() ?: false)
+        Diagnosis.Stage.HISTORY -> record?.signedIn?.isCompanion != true
+        else -> false
+    }
     if (isApprover) report.setApproverPlatform(device.platform).setApproverAppVersion(device.appVersion)
     val counted = (if (isApprover) step?.companion else device) ?: return report
     // The cluster counts an empty value as `unknown`, but takes an empty value in a report to mean any.

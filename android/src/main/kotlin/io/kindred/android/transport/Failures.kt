@@ -10,6 +10,7 @@ import io.kindred.android.encoding.decodeBase64
 import io.kindred.android.rpc.ErrorInfo
 import io.kindred.android.rpc.RetryInfo
 import io.kindred.android.rpc.Status
+import io.kindred.error.v1.Refusal
 import io.kindred.session.v1.Tombstone
 import okhttp3.Response
 import java.io.IOException
@@ -92,6 +93,12 @@ internal fun fromStatus(url: String, trailer: (String) -> String?): KindredExcep
             null
         }
     return decoded ?: unreachable(url, "gRPC status $code ${trailer("grpc-message").orEmpty()}".trim())
+}
+
+/** How a ticket has ended without a link. */
+internal fun fromRefusal(refusal: Refusal): KindredException {
+    val reason = Reason.entries.find { it.name == refusal.reason.name } ?: Reason.UNKNOWN
+    return KindredException.Refused(reason, refusal.advice, refusal.metadataMap)
 }
 
 private fun fromDetails(status: Status): KindredException? {

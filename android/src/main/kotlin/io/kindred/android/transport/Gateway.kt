@@ -26,8 +26,10 @@ internal class Gateway(base: HttpUrl, http: OkHttpClient) {
     /** Sent with every call. */
     @Volatile var headers = emptyMap<String, String>()
 
-    // Tests change these two, so that they neither depend on the machine's speed nor wait long.
+    // Tests change these three, so that they neither depend on the machine's speed nor wait long.
     @Volatile var optionalStep = Limits.OPTIONAL_STEP
+
+    @Volatile var codeRequest = Limits.CODE_REQUEST
 
     @Volatile var streamIdle = Limits.STREAM_IDLE
 

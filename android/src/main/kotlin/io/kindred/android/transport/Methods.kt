@@ -5,17 +5,23 @@ import io.kindred.account.v1.CancelRecoveryReply
 import io.kindred.account.v1.CompleteRecoveryReply
 import io.kindred.account.v1.DeleteReply
 import io.kindred.account.v1.GetClusterReply
+import io.kindred.account.v1.JoinReply
 import io.kindred.account.v1.RegisterReply
 import io.kindred.account.v1.SignOutPrimaryReply
 import io.kindred.account.v1.StartRecoveryReply
+import io.kindred.handoff.v1.AckChunksReply
 import io.kindred.handoff.v1.BeginHandoffReply
 import io.kindred.handoff.v1.FailHandoffReply
 import io.kindred.handoff.v1.HeartbeatReply
 import io.kindred.handoff.v1.ResumeHandoffsReply
+import io.kindred.handoff.v1.SkipHandoffReply
 import io.kindred.handoff.v1.WatchHandoffReply
 import io.kindred.pairing.v1.ApproveTicketReply
+import io.kindred.pairing.v1.CancelTicketReply
 import io.kindred.pairing.v1.DenyTicketReply
+import io.kindred.pairing.v1.OpenTicketReply
 import io.kindred.pairing.v1.ScanTicketReply
+import io.kindred.pairing.v1.WatchTicketReply
 import io.kindred.session.v1.GetNonceReply
 import io.kindred.session.v1.ListSessionsReply
 import io.kindred.session.v1.RenewTokenReply
@@ -36,6 +42,10 @@ internal object Methods {
     val CANCEL_RECOVERY = Method("kindred.account.v1.AccountRecovery/CancelRecovery", CancelRecoveryReply.parser())
     val SIGN_OUT_PRIMARY = Method("kindred.account.v1.Lifecycle/SignOutPrimary", SignOutPrimaryReply.parser())
     val APPROVE_RECOVERY = Method("kindred.account.v1.Lifecycle/ApproveRecovery", ApproveRecoveryReply.parser())
+    val JOIN = Method("kindred.account.v1.Logins/Join", JoinReply.parser())
+    val OPEN_TICKET = Method("kindred.pairing.v1.Pairing/OpenTicket", OpenTicketReply.parser())
+    val WATCH_TICKET = Method("kindred.pairing.v1.Pairing/WatchTicket", WatchTicketReply.parser())
+    val CANCEL_TICKET = Method("kindred.pairing.v1.Pairing/CancelTicket", CancelTicketReply.parser())
     val SCAN_TICKET = Method("kindred.pairing.v1.Pairing/ScanTicket", ScanTicketReply.parser())
     val APPROVE_TICKET = Method("kindred.pairing.v1.Pairing/ApproveTicket", ApproveTicketReply.parser())
     val DENY_TICKET = Method("kindred.pairing.v1.Pairing/DenyTicket", DenyTicketReply.parser())
@@ -48,6 +58,8 @@ internal object Methods {
     val BEGIN_HANDOFF = Method("kindred.handoff.v1.Handoff/BeginHandoff", BeginHandoffReply.parser())
     val HEARTBEAT = Method("kindred.handoff.v1.Handoff/Heartbeat", HeartbeatReply.parser())
     val RESUME_HANDOFFS = Method("kindred.handoff.v1.Handoff/ResumeHandoffs", ResumeHandoffsReply.parser())
+    val ACK_CHUNKS = Method("kindred.handoff.v1.Handoff/AckChunks", AckChunksReply.parser())
+    val SKIP_HANDOFF = Method("kindred.handoff.v1.Handoff/SkipHandoff", SkipHandoffReply.parser())
     val FAIL_HANDOFF = Method("kindred.handoff.v1.Handoff/FailHandoff", FailHandoffReply.parser())
     val WATCH_HANDOFF = Method("kindred.handoff.v1.Handoff/WatchHandoff", WatchHandoffReply.parser())
     val GET_SUMMARY = Method("kindred.status.v1.Status/GetSummary", GetSummaryReply.parser())

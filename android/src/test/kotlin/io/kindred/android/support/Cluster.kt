@@ -8,6 +8,10 @@ import kotlinx.coroutines.channels.Channel
 import kotlinx.coroutines.delay
 import kotlinx.coroutines.runBlocking
 import kotlinx.coroutines.withTimeout
+import okhttp3.MediaType
+import okhttp3.OkHttpClient
+import okhttp3.Request
+import okhttp3.RequestBody
 import java.io.Closeable
 import java.io.File
 import java.nio.file.Files
@@ -47,10 +51,11 @@ private val scratch = Files.createTempDirectory("kindred-android").toFile().also
 fun newDirectory(): File = Files.createTempDirectory(scratch.toPath(), null).toFile()
 
 /** A running `kindred` command. It ends with the JVM at the latest. */
-class Program(vararg arguments: String) : Closeable {
+class Program(vararg arguments: String, variables: Map<String, String> = emptyMap()) : Closeable {
     private val process = ProcessBuilder(checkNotNull(System.getenv("KINDRED_BIN")) { "set KINDRED_BIN" }, *arguments)
         .directory(newDirectory())
         .redirectErrorStream(true)
+        .apply { environment().putAll(variables) }
         .start()
     private val lines = Channel<String>(Channel.UNLIMITED)
 
@@ -90,7 +95,9 @@ class Program(vararg arguments: String) : Closeable {
 object Cluster {
     private val description = runBlocking(Dispatchers.IO) {
         val flags = "--port 0 --output json --recovery-wait 1h --reuse-deleted-ids --require-dpop --log error"
-        withTimeout(DEADLINE) { json(Program("dev", *flags.split(' ').toTypedArray()).line("\"url\":")) }
+        val variables = mapOf("KINDRED_ACCOUNTS__JOIN" to "approval")
+        val dev = Program("dev", *flags.split(' ').toTypedArray(), variables = variables)
+        withTimeout(DEADLINE) { json(dev.line("\"url\":")) }
     }
 
     val url: String = description.text("url")
@@ -100,6 +107,19 @@ object Cluster {
     fun start(vararg arguments: String) = Program(*arguments, "--address", node.text("gateway"), "--tls", certificates)
 
     suspend fun ctl(vararg arguments: String) = start("ctl", *arguments).succeed()
+
+    /** Calls the backend API, and repeats the call while the cluster is busy. */
+    suspend fun backend(operation: String, vararg fields: Pair<String, Any>) {
+        val backend = description.getAsJsonObject("backend")
+        val request = Request.Builder().url("${backend.getAsJsonArray("urls")[0].asString}/v1/$operation")
+        request.header("Authorization", "Bearer ${backend.text("key")}")
+        request.post(RequestBody.create(MediaType.get("application/json"), Gson().toJson(fields.toMap())))
+        val http = OkHttpClient.Builder().readTimeout(DEADLINE.inWholeSeconds, TimeUnit.SECONDS).build()
+        val status = eventually {
+            http.newCall(request.build()).execute().use { it.code() }.takeUnless { it == 429 || it >= 500 }
+        }
+        check(status == 200) { "$operation answered $status" }
+    }
 
     /** Runs [body] while a companion waits to be linked. */
     suspend fun <T> companion(vararg flags: String, body: suspend (Program) -> T): T =

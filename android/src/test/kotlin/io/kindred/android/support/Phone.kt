@@ -90,6 +90,8 @@ class Phone(
         }
         val device = DeviceDescription("Zoë’s phone", "1.0 (β)")
         val kindred = Kindred(url, steppedKeys, storage, device, observed.build(), prompt, timeout = DEADLINE)
-        return kindred.apply { gateway.optionalStep = DEADLINE }
+        kindred.gateway.optionalStep = DEADLINE
+        kindred.gateway.codeRequest = DEADLINE
+        return kindred
     }
 }

@@ -12,6 +12,6 @@ const SYSTEMS = {
 /** A name that the owner can recognize, such as "Firefox on Windows". */
 export function browserName(): string {
   const find = (names: Record<string, RegExp>) =>
-    Object.entries(names).find(([, pattern]) => pattern.test(navigator.userAgent))?.[0];
+    Object.entries(names).find(([, pattern]) => pattern.test(globalThis.navigator?.userAgent))?.[0];
   return [find(BROWSERS) ?? 'Browser', find(SYSTEMS)].filter(Boolean).join(' on ');
 }

@@ -1,13 +1,28 @@
 """A refusal as the sidecar's HTTP response. UNDETERMINED is always 503, and only SIGNED_OUT says DISCARD."""
 
-from ..checks.verdict import Refusal
-from .protocol import Send, respond
+import json
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from .verdict import Refusal
 
 _ALGORITHMS = 'algs="ES256 EdDSA Ed25519"'
 _STATUSES = {"SUSPENDED": 403, "UNDETERMINED": 503}
 
 
-async def refuse(send: Send, refusal: Refusal, nonce: str | None) -> None:
+class Response(NamedTuple):
+    status: int
+    headers: dict[str, str]
+    body: bytes
+
+
+def json_response(status: int, body: Mapping[str, str], headers: Mapping[str, str]) -> Response:
+    content = json.dumps(body, separators=(",", ":")).encode() + b"\n"
+    fixed = {"content-type": "application/json", "content-length": str(len(content)), "cache-control": "no-store"}
+    return Response(status, {**fixed, **headers}, content)
+
+
+def refusal_response(refusal: Refusal, nonce: str | None) -> Response:
     """`nonce` is None unless the client uses DPoP or must."""
     status = _STATUSES.get(refusal.verdict, 401)
     body = {
@@ -23,7 +38,7 @@ async def refuse(send: Send, refusal: Refusal, nonce: str | None) -> None:
         headers["retry-after"] = "1"
     if nonce is not None:
         headers["dpop-nonce"] = nonce
-    await respond(send, status, body, headers)
+    return json_response(status, body, headers)
 
 
 def _challenge(refusal: Refusal, uses_dpop: bool) -> str:

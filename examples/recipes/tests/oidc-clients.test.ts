@@ -1,0 +1,75 @@
+// The behaviour that docs/how-to/oidc-clients.md states for each client.
+import { randomUUID } from 'node:crypto';
+import type { Page } from 'playwright-core';
+import { describe, expect, test } from 'vitest';
+import { companions, greeting, newPage, newPhone, qrCode, scan, urls } from './support/devices';
+
+const click = (page: Page, name: string) => page.getByRole('button', { name, exact: true }).click();
+
+const CLIENTS = [
+  {
+    name: 'oauth2-proxy',
+    home: urls.proxy,
+    account: () => `auth0|${randomUUID()}`,
+    logIn: async () => {},
+    logOut: (page: Page) => page.goto(`${urls.proxy}/oauth2/sign_out`),
+  },
+  {
+    name: 'Auth.js',
+    home: `${urls.next}/account`,
+    account: () => `auth0|${randomUUID()}`,
+    logIn: (page: Page) => click(page, 'Sign in with your phone'),
+    async logOut(page: Page) {
+      await page.goto(`${urls.next}/api/auth/signout`);
+      await click(page, 'Sign out');
+    },
+  },
+  {
+    name: 'Django',
+    home: urls.django,
+    account: () => `${randomUUID()}@example.com`,
+    logIn: (page: Page) => page.getByRole('link', { name: 'Log in with your phone' }).click(),
+    async logOut(page: Page) {
+      await click(page, 'Sign out');
+      await click(page, 'Log out');
+    },
+  },
+];
+
+describe.each(CLIENTS)('$name', ({ name, home, account, logIn, logOut }) => {
+  test('logs in by QR code, and needs a new scan after a logout and after an unlink', async () => {
+    const phone = await newPhone(account());
+    const page = await newPage();
+    const visit = () => page.goto(home).then(() => greeting(page, phone).isVisible());
+
+    expect(await visit()).toBe(false);
+    await logIn(page);
+    expect((await scan(page, phone)).name).toContain(name);
+    await renew(page, name, home);
+    expect(await visit()).toBe(true);
+    await logOut(page);
+    await expect.poll(() => companions(phone)).toEqual([]);
+
+    expect(await visit()).toBe(false);
+    await logIn(page);
+    await phone.unlink((await scan(page, phone)).id);
+    if (name === 'Django') await expectOnlyGetIsRefused(page);
+    await expect.poll(visit).toBe(false);
+    await logIn(page);
+    await qrCode(page).waitFor();
+  });
+});
+
+/** Waits until the client checks the login again. Auth.js always does, and the others then change their cookie. */
+async function renew(page: Page, name: string, home: string): Promise<void> {
+  if (name === 'Auth.js') return;
+  const cookies = async () => (await page.request.get(home, { maxRedirects: 0 })).headers()['set-cookie'] ?? '';
+  await expect.poll(cookies).toMatch(/sessionid=|_oauth2_proxy=/);
+}
+
+/** A limit of SessionRefresh. If this fails after an update, remove the guide's warning. */
+async function expectOnlyGetIsRefused(page: Page): Promise<void> {
+  await expect.poll(async () => (await page.request.get(urls.django, { maxRedirects: 0 })).status()).toBe(302);
+  const form = { csrfmiddlewaretoken: await page.locator('input').inputValue() };
+  expect(await (await page.request.post(urls.django, { form })).text()).toContain('Hello');
+}

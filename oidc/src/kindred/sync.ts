@@ -1,0 +1,68 @@
+// Keeps each login and its Kindred session in the same state.
+import { KindredError, type KindredServer } from '@kindred/sdk/server';
+import { findClient } from '../config.js';
+import { CALL_TIMEOUT_MS, REVIEW_INTERVAL_MS } from '../limits.js';
+import { warn } from '../log.js';
+import type { Services } from '../services.js';
+import type { SessionRef, Task } from '../store/logins.js';
+import { retryAt } from '../worker.js';
+
+const CALL = { timeoutMs: CALL_TIMEOUT_MS };
+
+/** What the revocation feed holds against a session, such as SIGNED_OUT or SUSPENDED. It makes no call. */
+export function localVerdict(kindred: KindredServer, { id, account }: SessionRef): string | undefined {
+  const { signal, stop } = kindred.watchSession({ id, account, role: 'companion' });
+  stop();
+  return (signal.reason as KindredError | undefined)?.metadata.verdict;
+}
+
+/** Returns whether more work should follow at once. */
+export async function syncLogins(services: Services, state: 'active' | 'ended'): Promise<boolean> {
+  const { logins } = services;
+  const sync = async (task: Task) => {
+    const hasEnded = task.state === 'ended';
+    try {
+      await (hasEnded ? signOut(services, task) : review(services, task));
+      await logins.scheduleSync(task, hasEnded ? null : Date.now() + REVIEW_INTERVAL_MS);
+      return true;
+    } catch (error) {
+      warn('a call to Kindred failed, and will be retried', error, { session: task.id, state: task.state });
+      await logins.scheduleSync(task, retryAt(task.failures), task.failures + 1);
+      return false;
+    }
+  };
+  return (await Promise.all((await logins.takeSyncs(state)).map(sync))).includes(true);
+}
+
+function ignoreUnknown(error: unknown): undefined {
+  if (!(error instanceof KindredError && ['ACCOUNT_NOT_FOUND', 'SESSION_UNKNOWN'].includes(error.reason))) throw error;
+}
+
+/** In the backend API, only the message tells a deleted account from an unknown one. */
+function isDeletion(error: unknown): boolean {
+  return error instanceof KindredError && error.reason === 'ACCOUNT_NOT_FOUND' && error.message.includes('was deleted');
+}
+
+async function isListed(kindred: KindredServer, { id, account }: SessionRef): Promise<boolean> {
+  const listed = await kindred.listSessions(account, CALL).catch(ignoreUnknown);
+  return listed?.sessions.some((session) => session.id === id) ?? false;
+}
+
+/** Lists first, because only changes count towards the backend key's rate limit. */
+async function signOut({ kindred }: Services, task: Task): Promise<void> {
+  if (!(await isListed(kindred, task))) return;
+  await kindred.signOut({ account: task.account, session: task.id, reason: `oidc_${task.reason}` }, CALL);
+}
+
+async function review({ config, kindred, logins }: Services, task: Task): Promise<void> {
+  const { id, account } = task;
+  if (!findClient(config, task.clientId)) return logins.end(id, 'client_removed');
+  if (localVerdict(kindred, task) === 'SIGNED_OUT') return logins.end(id, 'unlinked');
+  if (await isListed(kindred, task)) return;
+  // Absence is no tombstone: this may be the wrong cluster. A sign-out succeeds only if the end is on record.
+  const ended = await kindred
+    .signOut({ account, session: id, reason: 'oidc_lost' }, CALL)
+    .catch((error) => isDeletion(error) || ignoreUnknown(error));
+  if (ended) return logins.end(id, 'unlinked');
+  warn('Kindred has no record of a login', 'check kindred.backend_url; the login stays valid', { session: id });
+}

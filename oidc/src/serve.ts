@@ -1,0 +1,94 @@
+// Assembles one instance. Start reading here, and then at protocol/interaction.ts and store/logins.ts.
+import { setMaxListeners } from 'node:events';
+import { createKindredServer } from '@kindred/sdk/server';
+import type { Provider } from 'oidc-provider';
+import type { Config } from './config.js';
+import { followEvents } from './kindred/events.js';
+import { syncLogins } from './kindred/sync.js';
+import { MINUTE_MS, STARTUP_WAIT_MS } from './limits.js';
+import { drain, listen, route } from './listener.js';
+import { info, warn } from './log.js';
+import { notifyClient } from './protocol/logout.js';
+import { checkClients, createProvider } from './protocol/provider.js';
+import type { Services } from './services.js';
+import { openDatabase } from './store/database.js';
+import { type Key, loadKeys } from './store/keys.js';
+import { Logins } from './store/logins.js';
+import { removeExpiredRecords } from './store/records.js';
+import { Worker } from './worker.js';
+
+/** Returns a function that stops the instance. */
+export async function serve(config: Config): Promise<() => Promise<void>> {
+  const database = await openDatabase(config);
+  const keys = await loadKeys(database);
+  await checkClients(config, keys);
+  const kindred = createKindredServer({
+    backendUrl: config.kindred.backend_url,
+    backendKey: config.kindred.backend_key,
+    ca: config.kindred.ca_file,
+    publicUrl: config.issuer,
+    onError: (error) => warn('cannot follow Kindred', error),
+  });
+  const services = { config, database, kindred, logins: new Logins(database) };
+  let current = withKeys(services, keys);
+  const reloadKeys = async () => {
+    const keys = await loadKeys(database);
+    if (idsOf(keys) === current.ids) return;
+    current = withKeys(services, keys);
+    info('keys changed', { signing: keys[0]?.kid });
+  };
+
+  const stopping = new AbortController();
+  setMaxListeners(0, stopping.signal);
+  const workers = startWorkers(services, () => current.provider, stopping.signal);
+  workers.push(new Worker('loading the keys', stopping.signal, reloadKeys));
+  // Sessions may have ended while this instance was down.
+  await kindred.ready({ timeoutMs: STARTUP_WAIT_MS }).catch((error: unknown) => {
+    warn('starting without Kindred; existing logins work, and new ones do not', error);
+  });
+  const server = await listen(
+    config.listen,
+    route(services, (request, response) => void current.handle(request, response)),
+  );
+  info('listening', { issuer: config.issuer, ...config.listen });
+
+  return async () => {
+    await drain(server);
+    stopping.abort();
+    await kindred.close();
+    await Promise.all(workers.map(({ stopped }) => stopped));
+    await database.close();
+  };
+}
+
+function idsOf(keys: Key[]): string {
+  return keys.map(({ kid }) => kid).join();
+}
+
+/** The library reads its keys only when it is constructed. */
+function withKeys(services: Services, keys: Key[]) {
+  const provider = createProvider(services, keys);
+  return { ids: idsOf(keys), provider, handle: provider.callback() };
+}
+
+function startWorkers(services: Services, provider: () => Provider, signal: AbortSignal): Worker[] {
+  const { config, database, logins } = services;
+  // Each client has its own, so that one that hangs delays no other.
+  const notifiers = new Map<string | null, Worker>();
+  for (const { client_id: id } of config.clients.filter((client) => client.backchannel_logout_uri)) {
+    notifiers.set(id, new Worker('back-channel logout', signal, () => notifyClient(logins, provider(), id)));
+  }
+  const signOuts = new Worker('signing out', signal, () => syncLogins(services, 'ended'));
+  logins.on('ended', (clientId) => {
+    notifiers.get(clientId)?.wake();
+    signOuts.wake();
+  });
+  return [
+    ...notifiers.values(),
+    signOuts,
+    new Worker('following the events', signal, () => followEvents(services, signal)),
+    new Worker('reviewing logins', signal, () => syncLogins(services, 'active')),
+    new Worker('ending overdue logins', signal, () => logins.endOverdue()),
+    new Worker('cleaning up', signal, () => removeExpiredRecords(database).then(() => logins.removeOld()), MINUTE_MS),
+  ];
+}

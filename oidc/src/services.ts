@@ -1,0 +1,12 @@
+import type { KindredServer } from '@kindred/sdk/server';
+import type { Config } from './config.js';
+import type { Database } from './store/database.js';
+import type { Logins } from './store/logins.js';
+
+/** What outlives a change of keys, which replaces the `Provider`. */
+export interface Services {
+  config: Config;
+  database: Database;
+  logins: Logins;
+  kindred: KindredServer;
+}

@@ -1,0 +1,158 @@
+// A login is one Kindred session, one grant and one `sid`, all with the same id. Its row is also the outbox: the
+// statement that ends it schedules the back-channel logout and the sign-out at Kindred.
+import { EventEmitter } from 'node:events';
+import { BATCH_MAX, LEASE_MS, RETENTION_MS, REVIEW_INTERVAL_MS } from '../limits.js';
+import { info } from '../log.js';
+import type { Database } from './database.js';
+
+/**
+ * - `unclaimed`: the owner has approved, but the login page has not presented the session.
+ * - `pending`: the client has not redeemed its code.
+ */
+export type LoginState = 'unclaimed' | 'pending' | 'active' | 'ended';
+export type EndReason =
+  'unlinked' | 'logout' | 'revoked' | 'replaced' | 'denied' | 'expired' | 'abandoned' | 'client_removed';
+export type Claims = Record<string, unknown>;
+
+export interface SessionRef {
+  id: string;
+  account: string;
+  generation: number;
+}
+
+export interface Login extends SessionRef {
+  clientId: string;
+  claims: Claims;
+  interaction: string;
+  /** Proves that a browser made this login. */
+  cookieSecret: string;
+  createdAt: number;
+  expiresAt: number;
+}
+
+export interface Task extends SessionRef {
+  state: LoginState;
+  clientId: string | null;
+  reason: EndReason | null;
+  failures: number;
+}
+
+interface Row extends SessionRef, Pick<Task, 'state' | 'reason'> {
+  client_id: string | null;
+  details: string;
+  claims: string;
+  sync_failures: number;
+  notify_failures: number;
+}
+
+function toTask({ id, account, generation, state, client_id: clientId, reason }: Row, failures: number): Task {
+  return { id, account: JSON.parse(account) as string, generation, state, clientId, reason, failures };
+}
+
+export class Logins extends EventEmitter<{ ended: [clientId: string | null] }> {
+  constructor(private readonly database: Database) {
+    super();
+  }
+
+  async addUnclaimed({ id, account, generation }: SessionRef, deadline: number): Promise<void> {
+    await this.database.query`
+      INSERT INTO oidc_logins (id, account, generation, state, ends_at)
+      VALUES (${id}, ${JSON.stringify(account)}, ${generation}, 'unclaimed', ${deadline}) ON CONFLICT DO NOTHING`;
+  }
+
+  /** Changes nothing if the session has been claimed or has ended. */
+  async claim({ claims, ...login }: Login, deadline: number): Promise<void> {
+    await this.database.query`
+      INSERT INTO oidc_logins (id, account, generation, state, client_id, details, claims, ends_at)
+      VALUES (${login.id}, ${JSON.stringify(login.account)}, ${login.generation}, 'pending', ${login.clientId},
+        ${JSON.stringify(login)}, ${JSON.stringify(claims)}, ${deadline})
+      ON CONFLICT (id) DO UPDATE SET state = 'pending', client_id = excluded.client_id, details = excluded.details,
+        claims = excluded.claims, ends_at = excluded.ends_at
+      WHERE oidc_logins.state = 'unclaimed'`;
+  }
+
+  /** Returns false unless the login was pending. */
+  async activate({ id, expiresAt }: Login): Promise<boolean> {
+    const rows = await this.database.query`
+      UPDATE oidc_logins SET state = 'active', ends_at = ${expiresAt}, sync_at = ${Date.now() + REVIEW_INTERVAL_MS}
+      WHERE id = ${id} AND state = 'pending' RETURNING id`;
+    return rows.length > 0;
+  }
+
+  async findLive(id: string): Promise<Login | undefined> {
+    const [row] = await this.database.query<Row>`
+      SELECT * FROM oidc_logins WHERE id = ${id} AND state IN ('pending', 'active') AND ends_at > ${Date.now()}`;
+    return row && { ...(JSON.parse(row.details) as Login), claims: JSON.parse(row.claims) as Claims };
+  }
+
+  async setClaims(id: string, claims: Claims): Promise<void> {
+    const json = JSON.stringify(claims);
+    await this.database.query`UPDATE oidc_logins SET claims = ${json} WHERE id = ${id} AND claims <> ${json}`;
+  }
+
+  /** Only the first call has an effect. A client that never got tokens is not notified. */
+  async end(id: string, reason: EndReason): Promise<void> {
+    const [row] = await this.database.query<Row>`
+      UPDATE oidc_logins SET state = 'ended', reason = ${reason}, claims = NULL, ends_at = ${Date.now()},
+        sync_at = 0, sync_failures = 0, notify_at = CASE WHEN state = 'active' THEN 0 END
+      WHERE id = ${id} AND state <> 'ended' RETURNING client_id`;
+    if (!row) return;
+    info('login ended', { session: id, client: row.client_id, reason });
+    this.emit('ended', row.client_id);
+    await this.database.query`DELETE FROM oidc_records WHERE login = ${id}`;
+  }
+
+  async endAccount(account: string, generation: number): Promise<void> {
+    const rows = await this.database.query<Row>`
+      SELECT id FROM oidc_logins WHERE account = ${JSON.stringify(account)} AND generation = ${generation}`;
+    for (const { id } of rows) await this.end(id, 'unlinked');
+  }
+
+  /** Returns whether there may be more. */
+  async endOverdue(): Promise<boolean> {
+    const rows = await this.database.query<Row>`
+      SELECT id, state FROM oidc_logins
+      WHERE state IN ('unclaimed', 'pending', 'active') AND ends_at <= ${Date.now()} LIMIT ${BATCH_MAX}`;
+    for (const { id, state } of rows) await this.end(id, state === 'active' ? 'expired' : 'abandoned');
+    return rows.length > 0;
+  }
+
+  async removeOld(): Promise<void> {
+    await this.database.query`
+      DELETE FROM oidc_logins WHERE state = 'ended' AND ends_at < ${Date.now() - RETENTION_MS} AND sync_at IS NULL`;
+  }
+
+  async syncAllNow(): Promise<void> {
+    await this.database.query`UPDATE oidc_logins SET sync_at = ${Date.now()} WHERE state IN ('active', 'ended')`;
+  }
+
+  /** PostgreSQL checks the outer condition again after a concurrent update, so only one instance gets a row. */
+  async takeSyncs(state: 'active' | 'ended'): Promise<Task[]> {
+    const now = Date.now();
+    const rows = await this.database.query<Row>`
+      UPDATE oidc_logins SET sync_at = ${now + LEASE_MS} WHERE sync_at <= ${now} AND id IN (
+        SELECT id FROM oidc_logins WHERE state = ${state} AND sync_at <= ${now} ORDER BY sync_at LIMIT ${BATCH_MAX})
+      RETURNING *`;
+    return rows.map((row) => toTask(row, row.sync_failures));
+  }
+
+  async scheduleSync({ id, state }: Task, at: number | null, failures = 0): Promise<void> {
+    await this.database.query`
+      UPDATE oidc_logins SET sync_at = ${at}, sync_failures = ${failures} WHERE id = ${id} AND state = ${state}`;
+  }
+
+  /** First attempts come first, so that refused notifications hold back no others. */
+  async takeNotifications(clientId: string): Promise<Task[]> {
+    const now = Date.now();
+    const rows = await this.database.query<Row>`
+      UPDATE oidc_logins SET notify_at = ${now + LEASE_MS} WHERE notify_at <= ${now} AND id IN (
+        SELECT id FROM oidc_logins WHERE client_id = ${clientId} AND notify_at <= ${now}
+        ORDER BY notify_at LIMIT ${BATCH_MAX})
+      RETURNING *`;
+    return rows.map((row) => toTask(row, row.notify_failures));
+  }
+
+  async scheduleNotification({ id }: Task, at: number | null, failures = 0): Promise<void> {
+    await this.database.query`UPDATE oidc_logins SET notify_at = ${at}, notify_failures = ${failures} WHERE id = ${id}`;
+  }
+}

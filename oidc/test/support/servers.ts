@@ -1,0 +1,83 @@
+import { randomInt } from 'node:crypto';
+import { once } from 'node:events';
+import { createServer as createHttpServer, type IncomingMessage, type RequestListener } from 'node:http';
+import { type AddressInfo, connect, createServer, type Server, type Socket } from 'node:net';
+import { text } from 'node:stream/consumers';
+import { onTestFinished } from 'vitest';
+
+const PORTS_PER_WORKER = 3_000;
+let nextPort = randomInt(PORTS_PER_WORKER);
+
+/** Below the ephemeral range and apart from other workers' ports, so that it stays free while a process restarts. */
+export async function freePort(): Promise<number> {
+  for (;;) {
+    const port = 10_100 + (Number(process.env.VITEST_POOL_ID) % 3) * PORTS_PER_WORKER + (nextPort++ % PORTS_PER_WORKER);
+    const probe = createServer().listen(port, '127.0.0.1');
+    if (!(await once(probe, 'listening').catch(() => false))) continue;
+    await once(probe.close(), 'close');
+    return port;
+  }
+}
+
+export async function listen(server: Server): Promise<{ port: number; disconnect(): void }> {
+  const sockets = new Set<Socket>();
+  server.on('connection', (socket) => sockets.add(socket));
+  const disconnect = () => sockets.forEach((socket) => socket.destroy());
+  onTestFinished(() => {
+    server.close();
+    disconnect();
+  });
+  await once(server.listen(0, '127.0.0.1'), 'listening');
+  return { port: (server.address() as AddressInfo).port, disconnect };
+}
+
+export async function serve(handler: RequestListener): Promise<string> {
+  return `http://127.0.0.1:${(await listen(createHttpServer(handler))).port}`;
+}
+
+/** An endpoint of the app, which answers with a status and JSON. */
+export function endpoint(answer: (body: string, request: IncomingMessage) => [number, unknown?]): Promise<string> {
+  return serve(async (request, response) => {
+    const body = await text(request).catch(() => undefined);
+    if (body === undefined) return;
+    const [status, json] = answer(body, request);
+    response.writeHead(status).end(JSON.stringify(json));
+  });
+}
+
+export function decodeJwt(jwt: string, part = 1) {
+  return JSON.parse(Buffer.from(jwt.split('.')[part]!, 'base64url').toString());
+}
+
+/** Records the logout tokens by `sid`, or else by `sub`. */
+export async function backChannel() {
+  const state = { accepted: [] as string[], refused: [] as string[], refuses: new Set<string>() };
+  const url = await endpoint((body) => {
+    const { sid, sub } = decodeJwt(new URLSearchParams(body).get('logout_token')!);
+    const isRefused = state.refuses.has(sid);
+    (isRefused ? state.refused : state.accepted).push(sid ?? sub);
+    return [isRefused ? 500 : 200];
+  });
+  return { ...state, url };
+}
+
+/** A network path to a local server, which a test can cut. */
+export async function relay(target: string) {
+  let isCut = false;
+  const server = createServer((socket) => {
+    if (isCut) return void socket.destroy();
+    const upstream = connect(Number(new URL(target).port), '127.0.0.1');
+    socket.on('error', () => {}).on('close', () => upstream.destroy());
+    upstream.on('error', () => socket.destroy());
+    socket.pipe(upstream).pipe(socket);
+  });
+  const { port, disconnect } = await listen(server);
+  return {
+    url: Object.assign(new URL(target), { port }).href,
+    cut() {
+      isCut = true;
+      disconnect();
+    },
+    heal: () => void (isCut = false),
+  };
+}

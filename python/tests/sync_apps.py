@@ -1,0 +1,64 @@
+"""The same app in Flask and Django, as factories for gunicorn and uvicorn."""
+
+import os
+
+from kindred_server import SyncKindred, WsgiMiddleware, session_of, verify_webhook
+
+EXEMPT = ["/webhook", "/café/*"]
+kindred = SyncKindred()
+urlpatterns = []
+
+
+def answer(request, body):
+    if request.path == "/webhook":
+        return {"id": verify_webhook(body, request.headers).id}
+    if request.path.startswith("/café/"):
+        return {}
+    session = session_of(request)
+    if request.path == "/password":
+        kindred.backend.revoke_access(session.account, reason="password_changed")
+    return {"session": session.id, "pid": os.getpid()}
+
+
+def flask():
+    from flask import Flask, request
+
+    app = Flask(__name__)
+    app.add_url_rule("/<path:_>", "all", lambda _: answer(request, request.get_data()), methods=["GET", "POST"])
+    # The workers inherit a ready checker without its thread.
+    kindred.start()
+    return WsgiMiddleware(app, kindred, exempt=EXEMPT)
+
+
+def configure_django():
+    from django.conf import settings
+    from django.http import JsonResponse
+    from django.urls import path
+    from django.views.decorators.csrf import csrf_exempt
+
+    def view(request, rest=""):
+        return JsonResponse(answer(request, request.body))
+
+    settings.configure(
+        ROOT_URLCONF=__name__,
+        ALLOWED_HOSTS=["127.0.0.1"],
+        USE_I18N=False,
+        MIDDLEWARE=["django.middleware.csrf.CsrfViewMiddleware", "kindred_server.DjangoMiddleware"],
+        KINDRED=kindred,
+        KINDRED_EXEMPT=EXEMPT,
+    )
+    urlpatterns.extend([path("webhook", csrf_exempt(view)), path("<path:rest>", view)])
+
+
+def django():
+    from django.core.wsgi import get_wsgi_application
+
+    configure_django()
+    return get_wsgi_application()
+
+
+def django_asgi():
+    from django.core.asgi import get_asgi_application
+
+    configure_django()
+    return get_asgi_application()
