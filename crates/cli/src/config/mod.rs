@@ -310,6 +310,7 @@ pub struct Accounts {
 /// Whether a login can add a companion.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase", try_from = "String")]
+#[non_exhaustive]
 pub enum Join {
     #[default]
     Off,

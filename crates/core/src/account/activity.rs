@@ -9,7 +9,7 @@ use crate::model::{Activity, Role, Session};
 /// What a sweep for idle sessions may do to a session now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IdleAction {
-    /// No step is due, or the session is pinned.
+    /// No step is due, or the session is pinned or has a lifetime.
     Nothing,
     /// Warn the owner that the session will expire unless it is used.
     Warning {
@@ -23,7 +23,7 @@ pub enum IdleAction {
 /// The idle warning or expiry that is due for the session. It advances one step at most, however late the sweep runs,
 /// so the owner always gets the full notice that a warning promised (I18).
 pub fn due_action(session: &Session, idle_ms: u64) -> IdleAction {
-    if session.pinned {
+    if session.pinned || session.lifetime_ms > 0 {
         return IdleAction::Nothing;
     }
     let Activity { seen_ms, warnings, warned_ms, .. } = session.activity;

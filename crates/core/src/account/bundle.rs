@@ -134,6 +134,7 @@ fn read_deleted(
         logins_revoked_wall_ms: 0,
         name: String::new(),
         signed_out_wall_ms: 0,
+        never_had_primary: false,
     };
     let key_hashes = view.key_hashes(id, BUNDLE_RECORDS_MAX)?;
     Ok(Some(Bundle { account, tombstones: Vec::new(), stubs, key_hashes, linked: Vec::new(), time_ms, idle_ms }))
@@ -171,7 +172,13 @@ fn read(view: &dyn View, account: Account, time_ms: u64, idle_ms: u64) -> Result
     });
     // The audit trail refers to this cluster's commands and log positions, so it is not exported. Nor is an account
     // recovery: the file would miss a later objection (I27). An import finds the latest sign-out in the tombstones.
-    let account = Account { audit_trail: Vec::new(), account_recovery: None, signed_out_wall_ms: 0, ..account };
+    let account = Account {
+        audit_trail: Vec::new(),
+        account_recovery: None,
+        signed_out_wall_ms: 0,
+        never_had_primary: false,
+        ..account
+    };
     let bundle = Bundle { account, tombstones, stubs, key_hashes, linked: linked.collect(), time_ms, idle_ms };
     Ok((bundle.size_estimate() <= BUNDLE_BYTES_MAX).then_some(bundle))
 }

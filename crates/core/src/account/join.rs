@@ -22,7 +22,7 @@ pub struct Join {
     pub login: Login,
     /// 0 for no limit.
     pub session_lifetime_ms: u64,
-    /// Refuses the join, unless the same login could become the primary without a wait.
+    /// Refuses the join, unless the account has never had a primary, or its primary has signed out.
     pub needs_approval: bool,
     /// Treats an account without a primary as missing, and creates none.
     pub needs_primary: bool,

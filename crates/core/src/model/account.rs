@@ -46,6 +46,9 @@ pub struct Account {
     pub name: String,
     /// The leader's wall clock when a session last ended other than by expiry; 0 if none has at cluster version 4.
     pub signed_out_wall_ms: u64,
+    /// A join created the account, and it has had no primary since. Unlike `awaits_primary`, this survives a disaster
+    /// recovery, after which a user without a phone might have no device left to approve a join.
+    pub never_had_primary: bool,
 }
 
 impl Account {

@@ -34,10 +34,11 @@ use crate::subsystems::Subsystems;
 
 /// Whether a login may add a companion to its account.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum JoinMode {
     #[default]
     Off,
-    /// Only where the login could become the primary at once. Elsewhere a sibling must approve a ticket.
+    /// Only in an account without a phone. Elsewhere a sibling must approve a ticket.
     Approval,
     Allowed,
 }

@@ -29,6 +29,7 @@ use crate::request::reply::{NonceResult, invalid, saturating_u32, unexpected};
 use crate::request::submission::SignedRequest;
 use crate::routing::ShardRouter;
 use crate::routing::accounts::AccountRouter;
+use crate::routing::version_checks::VersionChecks;
 use crate::subsystems::Subsystems;
 
 /// How long after an account migration the former home region is searched for a code. It covers a ticket's lifetime
@@ -71,6 +72,7 @@ pub(super) struct Scanner {
     proofs: Arc<Proofs>,
     admission: Arc<Admission>,
     tickets: Tickets,
+    versions: Arc<VersionChecks>,
 }
 
 impl Scanner {
@@ -82,6 +84,7 @@ impl Scanner {
             proofs: shared.proofs.clone(),
             admission: shared.admission.clone(),
             tickets: Tickets::new(shared),
+            versions: shared.versions.clone(),
         }
     }
 
@@ -218,6 +221,8 @@ impl Scanner {
         code: &Code,
     ) -> Result<Option<TicketId>, Failure> {
         if self.router.shards().cluster_version() < ClusterVersion::LINKING_POLICY {
+            // A node that has not read the cluster version yet must not call a right code wrong.
+            self.versions.require_policy_known()?;
             return Ok(None);
         }
         let now_ms = self.env.clock.wall_ms();

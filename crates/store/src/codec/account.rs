@@ -132,7 +132,7 @@ macro_rules! account_codec {
 account_codec! {
     id, home, home_epoch, auth_epoch, set_version, set_digest, next_session_seq, companion_limit, claim,
     registered_at_ms, locked_at_ms, record_version, audit_trail, account_recovery, awaits_primary,
-    logins_revoked_wall_ms, name, signed_out_wall_ms,
+    logins_revoked_wall_ms, name, signed_out_wall_ms, never_had_primary,
     migration: MigrationState { outbound, last_move, former_indexes }
 }
 
@@ -153,6 +153,7 @@ pub(super) fn encode_account(account: &Account) -> Bytes {
         logins_revoked_wall_ms: take(&mut head.logins_revoked_wall_ms),
         name: take(&mut head.name),
         signed_out_wall_ms: take(&mut head.signed_out_wall_ms),
+        never_had_primary: take(&mut head.never_had_primary),
         ..Default::default()
     };
     let as_field =

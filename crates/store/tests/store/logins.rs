@@ -71,8 +71,13 @@ fn records() -> [(Key, Record); 7] {
     let kind = EventKind::SessionLinked { session: (&session).into(), approver: None };
     let events = vec![AccountEvent { account: account_id(), sequence: 1, set_version: 0, generation: None, kind }];
     let position = EventPosition::default();
-    let account =
-        Account { sessions: vec![session.into()], name: "Ann".into(), signed_out_wall_ms: 9, ..samples::account() };
+    let account = Account {
+        sessions: vec![session.into()],
+        name: "Ann".into(),
+        signed_out_wall_ms: 9,
+        never_had_primary: true,
+        ..samples::account()
+    };
     let ticket = Ticket { method: Method::UnboundCode, session_lifetime_ms: 7, ..samples::ticket(TicketState::Open) };
     let stub = Stub { session: SESSION, seq: 2, reason: EndReason::SessionExpired, log_index: 0, status_index: 0 };
     [

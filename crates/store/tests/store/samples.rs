@@ -80,6 +80,7 @@ pub fn account() -> Account {
         logins_revoked_wall_ms: 0,
         name: String::new(),
         signed_out_wall_ms: 0,
+        never_had_primary: false,
     }
 }
 

@@ -89,6 +89,7 @@ pub fn decode_bundle(bundle: admin::AccountBundle, home: RegionIndex) -> Decoded
             logins_revoked_wall_ms: 0,
             name: convert::decode_account_name(&bundle.account_name)?,
             signed_out_wall_ms: 0,
+            never_had_primary: false,
         },
         stubs: stubs.into_iter().map(decode_stub).collect::<Decoded<_>>()?,
         tombstones: tombstones.into_iter().map(decode_tombstone).collect::<Decoded<_>>()?,
@@ -331,6 +332,7 @@ mod tests {
             logins_revoked_wall_ms: 0,
             name: "Ann".into(),
             signed_out_wall_ms: 0,
+            never_had_primary: false,
         };
         let original = Bundle {
             account,

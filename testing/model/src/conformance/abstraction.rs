@@ -136,6 +136,7 @@ fn set_fields(account: &mut Account, record: stored::Account) {
         awaits_primary,
         logins_revoked_wall_ms,
         signed_out_wall_ms,
+        never_had_primary,
         name,
     } = record;
     (account.id, account.status, account.claim) = (id, Status::Live, claim);
@@ -145,6 +146,7 @@ fn set_fields(account: &mut Account, record: stored::Account) {
     (account.sessions, account.awaits_primary) = (sessions.into_iter().map(Into::into).collect(), awaits_primary);
     account.logins_revoked_wall_ms = logins_revoked_wall_ms;
     account.signed_out_wall_ms = signed_out_wall_ms;
+    account.never_had_primary = never_had_primary;
     account.name = name;
     (account.audit_trail, account.recovery) = (audit_trail, account_recovery.map(|recovery| *recovery));
 }

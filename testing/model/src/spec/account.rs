@@ -39,6 +39,7 @@ pub struct Account {
     pub logins_revoked_wall_ms: u64,
     /// When a session last ended other than by its lifetime, or 0. No earlier login can join.
     pub signed_out_wall_ms: u64,
+    pub never_had_primary: bool,
     pub name: String,
 
     /// The live sessions, oldest first.
@@ -108,6 +109,7 @@ impl Account {
             awaits_primary: false,
             logins_revoked_wall_ms: 0,
             signed_out_wall_ms: 0,
+            never_had_primary: false,
             name: String::new(),
             sessions: Vec::new(),
             ended: BTreeMap::new(),
@@ -167,6 +169,9 @@ impl Account {
         let added = Vec::from_iter(added);
         self.next_seq += added.len() as u64;
         self.sessions.extend(added.clone());
+        if self.sessions.iter().any(|session| session.role == Role::Primary) {
+            self.never_had_primary = false;
+        }
         self.set_digest = hashes::next_set_digest(&self.set_digest, self.set_version, &added, &ended);
         self.end_handoffs(step.now(), &ended);
         announce_change(self, step, &added, &ended);

@@ -30,6 +30,7 @@ impl Model {
         if let Some(claim) = new_claim {
             create(&mut account, step, claim, join.login)?;
             account.awaits_primary = true;
+            account.never_had_primary = true;
         }
         require_admitted(&account, step, join)?;
         let session = account.new_session(step, Role::Companion, join.device_key, &join.device);
@@ -54,8 +55,8 @@ fn require_admitted(account: &Account, step: &Step<'_>, join: &Join) -> Result<(
     require_later_login(step, join.login.age_ms, account.logins_revoked_wall_ms)?;
     account.require_unlocked()?;
     require_later_login(step, join.login.age_ms, account.signed_out_wall_ms)?;
-    // Where a login can become the primary at once, an approval would protect nothing.
-    require(account.awaits_primary || !join.needs_approval, Rejection::StepUpRequired)?;
+    // A login alone protects an account without a phone.
+    require(account.awaits_primary || account.never_had_primary || !join.needs_approval, Rejection::StepUpRequired)?;
     let now = account.companion_count(None);
     let max = account.companion_limit;
     require(now < max, Rejection::CompanionLimitReached { now, max })?;

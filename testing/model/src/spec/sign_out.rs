@@ -166,7 +166,8 @@ impl Account {
 
     /// The owner is warned twice about an idle session. Only then, and after the full notice, does a companion end.
     fn sweep(&mut self, step: &Step<'_>, id: SessionId) -> Option<SweepResult> {
-        let session = self.live_session(id).filter(|session| !session.pinned && self.locked_at_ms.is_none())?;
+        let session = self.live_session(id).filter(|_| self.locked_at_ms.is_none());
+        let session = session.filter(|session| !session.pinned && session.lifetime_ms == 0)?;
         let idle_ms = step.shard.clock.idle_ms;
         let activity = session.activity;
         let role = session.role;

@@ -309,6 +309,7 @@ impl Tx<'_> {
         {
             account.signed_out_wall_ms = wall_ms;
         }
+        account.never_had_primary &= added.iter().all(|session| session.role != Role::Primary);
         let change = SetChange {
             version: account.set_version,
             digest: account.set_digest,

@@ -69,6 +69,7 @@ impl Tx<'_> {
             awaits_primary: false,
             logins_revoked_wall_ms,
             signed_out_wall_ms: latest_sign_out(&tombstones).filter(|_| self.is_version_4).unwrap_or(0),
+            never_had_primary: false,
             home: self.region,
             home_epoch: account.home_epoch + 1,
             auth_epoch: initial(account.auth_epoch + 1, self.log_index),

@@ -51,7 +51,8 @@ impl Tx<'_> {
         if join.companions_max == Some(0) {
             return Ok(Err(Rejection::PolicyLimitReached { now: 0, max: 0 }));
         }
-        let empty = Account { awaits_primary: true, ..self.begin_account(&join.account, &claim, &login)? };
+        let empty = self.begin_account(&join.account, &claim, &login)?;
+        let empty = Account { awaits_primary: true, never_had_primary: true, ..empty };
         let outcome = self.add_joined(invocation, join, &empty);
         // The tokens of a lost account with the same id must not pass for this one's.
         self.require_renewal(&join.account)?;
@@ -78,7 +79,7 @@ impl Tx<'_> {
             return Err(Rejection::InvalidRequest("login"));
         }
         // This precedes the limit, because an approver can name a session to replace.
-        let needs_approval = join.needs_approval && !before.awaits_primary;
+        let needs_approval = join.needs_approval && !before.awaits_primary && !before.never_had_primary;
         mutant!(let needs_approval = needs_approval && !crate::mutants::join_skips_approval());
         if needs_approval {
             return Err(Rejection::StepUpRequired);

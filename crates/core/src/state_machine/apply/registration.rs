@@ -84,6 +84,7 @@ impl Tx<'_> {
             logins_revoked_wall_ms: login.revoked_wall_ms,
             name: String::new(),
             signed_out_wall_ms: 0,
+            never_had_primary: false,
         };
         if let Some(deletion) = record!(Deleted, self.get(&Key::Deleted(id.clone()))?) {
             self.succeed_deleted(&mut account, &deletion)?;

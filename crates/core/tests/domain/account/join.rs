@@ -3,6 +3,7 @@
 use kindred_core::account::access::Login;
 use kindred_core::account::account_recovery::AccountRecoveryStep;
 use kindred_core::account::event_log::EventKind;
+use kindred_core::disaster_recovery::incarnation;
 use kindred_core::model::Role;
 
 use crate::support::*;
@@ -72,6 +73,18 @@ fn account_begins_without_a_phone_and_gets_one_without_a_wait() {
     }
     assert_eq!((shard.live(&id).len(), shard.account(&id).primary().unwrap().device_key), (3, device_key));
     assert_eq!(shard.join(join(5)), Err(Rejection::StepUpRequired));
+}
+
+#[test]
+fn user_without_a_phone_joins_after_a_restore() {
+    let (mut shard, ..) = Shard::at_version_4();
+    let id = account(2);
+    shard.joined(&id, 2, 0);
+    shard.skip_checks();
+    let restored = incarnation::account(shard.account(&id), false);
+    shard.memory.records.insert(Key::Account(id.clone()), Record::Account(restored.into()));
+    shard.join(Join { needs_approval: true, ..join_request(&id, 3) }).unwrap();
+    assert_eq!(shard.live(&id).len(), 2);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! A session ends at its lifetime (I51), and so does what it has approved (I52).
 
+use kindred_core::account::activity::{IdleAction, due_action};
 use kindred_core::crypto::request_hash::of_command;
 use kindred_core::limits::{SESSION_LIFETIME_MS_MAX, TICK_EXPIRIES_MAX};
 use kindred_core::model::Actor;
@@ -44,6 +45,15 @@ fn session_expires_on_time_even_if_pinned_and_locked() {
     let tombstone = shard.tombstone(&id, &session).unwrap();
     assert_eq!((tombstone.reason, tombstone.actor), (EndReason::SessionExpired, Actor::Session(session)));
     assert_eq!((shard.live(&id), timers(&shard)), (vec![primary.id], 0));
+}
+
+/// The OpenID Connect provider's sessions never renew a token, however much their apps are used.
+#[test]
+fn idle_sweep_leaves_a_session_with_a_lifetime_alone() {
+    let (mut shard, id, _) = Shard::at_version_4();
+    let idle_ms = SESSION_LIFETIME_MS_MAX / 2;
+    assert_eq!(due_action(&shard.joined(&id, 2, SESSION_LIFETIME_MS_MAX), idle_ms), IdleAction::Nothing);
+    assert_ne!(due_action(&shard.joined(&id, 3, 0), idle_ms), IdleAction::Nothing);
 }
 
 #[test]

@@ -197,6 +197,7 @@ fn sample_bundle(id: AccountId) -> Bundle {
         logins_revoked_wall_ms: 0,
         name: String::new(),
         signed_out_wall_ms: 0,
+        never_had_primary: false,
     };
     Bundle {
         account,
