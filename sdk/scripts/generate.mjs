@@ -69,10 +69,10 @@ function generate(output) {
   }
 }
 
-/** Writes the file's descriptor with one character per byte, for `toBase64` in src/encoding/descriptor.ts. */
+/** Writes the file's descriptor as ASCII text, for `toBase64` in src/encoding/descriptor.ts. */
 function withCompressibleDescriptor(name, code) {
   const src = '../'.repeat(name.split('/').length);
-  const escape = (byte) => `\\x${Buffer.from(byte, 'latin1').toString('hex')}`;
+  const escape = (byte) => (/[%\x80-\xff]/.test(byte) ? '%' : '\\x') + Buffer.from(byte, 'latin1').toString('hex');
   const encode = (base64) =>
     Buffer.from(base64, 'base64')
       .toString('latin1')

@@ -82,15 +82,22 @@ describe.concurrent('linking', () => {
   });
 
   test('links by a typed code and a match number', async ({ newProfile }) => {
-    const { phone } = await ui.register(await newProfile(), { sendsHistory: true });
+    const { phone, account } = await ui.register(await newProfile(), { sendsHistory: true });
     const companion = await ui.openCompanion(await newProfile());
     await ui.button(companion, 'Type a code instead').click();
+    const mistype = (code: string) => ui.enter(phone, (code.startsWith('B') ? 'C' : 'B') + code.slice(1));
+    await mistype(await companion.getByLabel('Code to type').innerText());
+    await ui.shows(phone, 'Check it, or get a new code');
+
+    // The phone is told of a code that is only for its account.
+    await companion.locator('kindred-link').evaluate((element, id) => element.setAttribute('account', id), account);
+    await ui.shows(phone, /is showing a code/);
     const code = await companion.getByLabel('Code to type').innerText();
     await capture(companion, 'code');
     await capture(phone, 'phone-code');
 
-    await ui.enter(phone, (code.startsWith('B') ? 'C' : 'B') + code.slice(1));
-    await ui.shows(phone, 'TICKET_NOT_FOUND');
+    await mistype(code);
+    await ui.shows(phone, 'CODE_MISMATCH');
     await ui.enter(phone, ` ${code.toLowerCase().replace('-', ' ')} `);
     const number = await companion.getByLabel('Number to match').innerText();
     expect(number).toMatch(/^\d{4}$/);

@@ -1,9 +1,9 @@
 import { base64Encode } from '@bufbuild/protobuf/wire';
 
 /**
- * Turns a descriptor with one character per byte into the base64 that Protobuf-ES reads. src/gen/link uses this form,
- * because gzip finds the repeated names in it, which base64 hides.
+ * Turns a percent-encoded descriptor into the base64 that Protobuf-ES reads. src/gen/link uses this form, because gzip
+ * finds the repeated names in it, which base64 hides. It is ASCII, so a bundle works whatever its page's charset is.
  */
 export function toBase64(descriptor: string): string {
-  return base64Encode(Uint8Array.from(descriptor, (byte) => byte.charCodeAt(0)));
+  return base64Encode(Uint8Array.from(unescape(descriptor), (byte) => byte.charCodeAt(0)));
 }

@@ -1,4 +1,5 @@
 // The small client of a login page, alone and beside a full one.
+import { isAscii } from 'node:buffer';
 import { fileURLToPath } from 'node:url';
 import { gzipSync } from 'node:zlib';
 import { build } from 'esbuild';
@@ -35,6 +36,16 @@ test("a login page's first load stays small", async () => {
   expect(sizes).toHaveLength(loaded.size);
   expect(sizes.reduce((sum, size) => sum + size)).toBeLessThanOrEqual(FIRST_LOAD_BYTES_MAX);
   expect(Object.keys(metafile.inputs).filter((path) => path.includes('@noble'))).toEqual([]);
+});
+
+test('the descriptors stay ASCII in a bundle, which a page may read in another charset', async () => {
+  const { outputFiles } = await build({
+    absWorkingDir: fileURLToPath(new URL('../..', import.meta.url)),
+    entryPoints: ['src/gen/**/*.ts'],
+    ...{ minify: true, charset: 'utf8', outdir: 'out', write: false },
+  });
+  expect(outputFiles).not.toEqual([]);
+  expect(outputFiles.filter(({ contents }) => !isAscii(contents)).map(({ path }) => path)).toEqual([]);
 });
 
 test('a full client takes over the session, while the small one stays open', async () => {

@@ -4,7 +4,7 @@ const NEW_CODE = 'Get a new code on the other screen.';
 
 /** The SDK's advice for these reasons speaks of tickets and companions, which mean nothing to a user. */
 const ADVICE: Record<string, string | undefined> = {
-  TICKET_NOT_FOUND: `That code is wrong or no longer valid. ${NEW_CODE}`,
+  TICKET_NOT_FOUND: 'That code is wrong or no longer valid. Check it, or get a new code on the other screen.',
   TICKET_EXPIRED: `The request has expired. ${NEW_CODE}`,
   TICKET_CANCELLED: `The other device cancelled the request. ${NEW_CODE}`,
   TICKET_DENIED: `The request was denied. ${NEW_CODE}`,

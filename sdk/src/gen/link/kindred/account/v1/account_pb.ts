@@ -11,7 +11,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file kindred/account/v1/account.proto.
  */
 export const file_kindred_account_v1_account: GenFile = /*@__PURE__*/
-  fileDesc(toBase64("\x0a\x20kindred/account/v1/account.proto\x12\x12kindred.account.v1\x22\x13\x0a\x11GetClusterRequest\x22\x22\x0a\x0fGetClusterReply\x12\x0f\x0a\x07cluster\x18\x01\x20\x01\x28\x0c2c\x0a\x07Account\x12X\x0a\x0aGetCluster\x12\x25.kindred.account.v1.GetClusterRequest\x1a\x23.kindred.account.v1.GetClusterReplyb\x06proto3"));
+  fileDesc(toBase64("\x0a\x20kindred/account/v1/account.proto\x12\x12kindred.account.v1\x22\x13\x0a\x11GetClusterRequest\x22\x22\x0a\x0fGetClusterReply\x12\x0f\x0a\x07cluster\x18\x01\x20\x01\x28\x0c2c\x0a\x07Account\x12X\x0a\x0aGetCluster\x12%25.kindred.account.v1.GetClusterRequest\x1a\x23.kindred.account.v1.GetClusterReplyb\x06proto3"));
 
 /**
  * @generated from message kindred.account.v1.GetClusterRequest
