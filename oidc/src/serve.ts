@@ -89,6 +89,7 @@ function startWorkers(services: Services, provider: () => Provider, signal: Abor
     new Worker('following the events', signal, () => followEvents(services, signal)),
     new Worker('reviewing logins', signal, () => syncLogins(services, 'active')),
     new Worker('ending overdue logins', signal, () => logins.endOverdue()),
+    new Worker('rescheduling retries', signal, () => logins.resetDistantRetries(), MINUTE_MS),
     new Worker('cleaning up', signal, () => removeExpiredRecords(database).then(() => logins.removeOld()), MINUTE_MS),
   ];
 }

@@ -95,7 +95,7 @@ test("an unlink ends one browser's cookie, and after a logout the next visit nee
   await shows(other, 'Scan with your phone');
 });
 
-test('version 4: a phone logs in with a typed code, and asks for a lifetime', async () => {
+test('a phone logs in with a typed code, and asks for a lifetime', async () => {
   const [{ url }, phone, page] = await Promise.all([startWiki(), newPhone(), newPage(PHONE_SCREEN)]);
   await page.goto(`${url}/login`);
   await click(page, 'Type a code instead');
@@ -109,11 +109,11 @@ test('version 4: a phone logs in with a typed code, and asks for a lifetime', as
   await shows(page, `Hello, ${accountOf(phone)}`);
 });
 
-test('the device grant warns of relayed codes, and its device can be unlinked', async () => {
+test('the device grant needs no scope, warns of relayed codes, and its device can be unlinked', async () => {
   const clients = [{ ...TV, client_name: 'Films <b>& "more"' }];
   const [{ issuer }, phone, page] = await Promise.all([startProvider({ clients }), newPhone(), newPage(PHONE_SCREEN)]);
   const tv = await discover(issuer, TV);
-  const begin = async () => ({ ...(await oidc.initiateDeviceAuthorization(tv, { scope: 'openid' })), interval: 0.2 });
+  const begin = async () => ({ ...(await oidc.initiateDeviceAuthorization(tv, {})), interval: 0.2 });
   const relayed = await begin();
   await page.goto(relayed.verification_uri_complete!, { waitUntil: 'commit' });
   await shows(page, 'Did someone send you this code', 'device-confirm');

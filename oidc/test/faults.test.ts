@@ -31,7 +31,7 @@ function sql({ directory }: { directory: string }, statement: string): unknown[]
   return rows;
 }
 
-test('back-channel logouts survive refusals, a crash, a pause and lost events', async () => {
+test('back-channel logouts survive refusals, a crash, a pause, a wrong clock and lost events', async () => {
   const logouts = await backChannel();
   const provider = await startProvider({ clients: [{ ...WIKI, backchannel_logout_uri: logouts.url }] });
   const [wiki, phone] = await Promise.all([discover(provider.issuer), newPhone()]);
@@ -51,6 +51,8 @@ test('back-channel logouts survive refusals, a crash, a pause and lost events', 
   await provider.stop('SIGKILL');
   await phone.unlink(whileDown.id);
   logouts.refuses.clear();
+  // As scheduled by a clock that was a day ahead.
+  sql(provider, 'UPDATE oidc_logins SET notify_at = notify_at + 86400000');
   await provider.start();
   await expect.poll(() => logouts.accepted).toEqual(expect.arrayContaining([refused.id, whileDown.id]));
   await whileDown.expectEnded();
@@ -75,6 +77,7 @@ test('an outage of Kindred signs nobody out, and logouts reach Kindred afterward
   await oidc.tokenRevocation(wiki, revoked.tokens.refresh_token!);
   await kept.expectLive();
   await provider.stop('SIGKILL');
+  sql(provider, 'UPDATE oidc_logins SET sync_at = sync_at + 86400000');
   await provider.start();
   await kept.expectLive();
   await loggedOut.expectEnded();
@@ -82,6 +85,26 @@ test('an outage of Kindred signs nobody out, and logouts reach Kindred afterward
   expect(await companionIds(phone)).toHaveLength(3);
   path.heal();
   await expect.poll(() => companionIds(phone)).toEqual([kept.id]);
+});
+
+test('a refresh fails after an unlink whose event has not arrived', async () => {
+  let holdsStreams = false;
+  const proxy = await serve((request, response) => {
+    const { method, headers, url = '' } = request;
+    const upstream = forward(new URL(url, cluster.backend.urls[0]), { method, headers }, (reply) => {
+      response.writeHead(reply.statusCode!, reply.headers);
+      reply.on('data', (data) => (holdsStreams && /events|follow/.test(url)) || response.write(data));
+      reply.on('end', () => response.end());
+    });
+    request.pipe(upstream.on('error', () => response.destroy()));
+    response.on('close', () => upstream.destroy());
+  });
+  const { issuer } = await startProvider({ clients: [WIKI], kindred: { backend_url: proxy } });
+  const phone = await newPhone();
+  const login = await logIn(await discover(issuer), phone);
+  holdsStreams = true;
+  await phone.unlink(login.id);
+  await expect.poll(() => login.refresh().catch(({ error }) => error)).toBe('invalid_grant');
 });
 
 test("abandoned and expired logins free their slots, and another issuer's stay", async () => {
@@ -127,7 +150,7 @@ test('without events or revocations, the hourly review ends a login only for a r
   await unknown.expectLive();
 });
 
-test("version 4: the account's name is a claim, and the owner's lifetime bounds the tokens", async () => {
+test("the account's name is a claim, and the owner's lifetime bounds the tokens", async () => {
   const wiki = await discover((await startProvider({ clients: [WIKI] })).issuer);
   const phone = await newPhone();
   await backend().setName({ account: accountOf(phone), name: 'Ann Müller' });

@@ -26,7 +26,7 @@ test('each login is its own session, and only its own client can renew it silent
     who.redeem(app, await who.authorize(app, { prompt: 'none' }));
   const first = await logIn(wiki, phone, visitor);
   const claims = { sub: accountOf(phone), email: accountOf(phone), email_verified: true };
-  expect(first.claims).toMatchObject(claims);
+  expect(first.claims).toMatchObject({ ...claims, auth_time: expect.any(Number) });
   expect(await first.userinfo()).toMatchObject(claims);
   expect(await companions(phone)).toMatchObject([{ id: first.id, name: 'Wiki in Node', platform: 'oidc' }]);
   expect((await silently(wiki)).claims).toMatchObject({ sid: first.id, auth_time: first.claims.auth_time });
@@ -89,6 +89,9 @@ test('an approval serves one login of the app that it named', async () => {
     (await visitor.finish(await visitor.authorize(app), device)).error_description;
   expect((await visitor.fetch(`${page}/finish`, { method: 'POST' })).status).toBe(401);
   expect((await new Visitor().fetch(page)).status).toBe(400);
+  // The page's URL shows this cookie's value, but not its signature.
+  const cookie = `kindred_oidc_login=${page.pathname.split('/').at(-1)}`;
+  expect((await fetch(page, { headers: { cookie } })).status).toBe(400);
   await expect.poll(() => refusalAt(spa)).toContain('not approved for this app');
   const reply = await visitor.finish(page, device);
   expect(await visitor.finish(page, device)).toEqual(reply);
@@ -134,7 +137,7 @@ test('the hook supplies claims and can deny, and its failure signs nobody out', 
   await expect.poll(provider.log).toContain('the claims hook failed');
   answer = [200, { groups: [] }];
   await expect.poll(() => login.refresh()).toMatchObject({ groups: [] });
-  answer = [200, { deny: true }];
+  answer = [200, { deny: true, reason: 'an unknown key' }];
   await expect.poll(() => login.refresh().catch(({ error }) => error)).toBe('invalid_grant');
   await expect.poll(() => companions(phone)).toEqual([]);
 });

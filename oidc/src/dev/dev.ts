@@ -36,7 +36,13 @@ export async function dev(options: Options): Promise<() => Promise<void>> {
     kindred: { gateway_url: options.gateway, backend_url: backendUrl, backend_key: backendKey },
     claims: { email: 'account' },
     clients: [
-      { ...DEV_CLIENT, client_name: 'Test app', redirect_uris: callbacks, post_logout_redirect_uris: homes },
+      {
+        ...DEV_CLIENT,
+        client_name: 'Test app',
+        access_token_lifetime: '24h',
+        redirect_uris: callbacks,
+        post_logout_redirect_uris: homes,
+      },
       { client_id: 'dev-device', client_name: 'Test TV', public: true, device_grant: true },
     ],
   };

@@ -54,12 +54,16 @@ async function signOut({ kindred }: Services, task: Task): Promise<void> {
   await kindred.signOut({ account: task.account, session: task.id, reason: `oidc_${task.reason}` }, CALL);
 }
 
-async function review({ config, kindred, logins }: Services, task: Task): Promise<void> {
-  const { id, account } = task;
+async function review(services: Services, task: Task): Promise<void> {
+  const { config, kindred, logins } = services;
+  const { id } = task;
   if (!findClient(config, task.clientId)) return logins.end(id, 'client_removed');
   if (localVerdict(kindred, task) === 'SIGNED_OUT') return logins.end(id, 'unlinked');
-  if (await isListed(kindred, task)) return;
-  // Absence is no tombstone: this may be the wrong cluster. A sign-out succeeds only if the end is on record.
+  if (!(await isListed(kindred, task))) await endUnlisted(services, task);
+}
+
+/** Absence is no tombstone: this may be the wrong cluster. A sign-out succeeds only if the end is on record. */
+export async function endUnlisted({ kindred, logins }: Services, { id, account }: SessionRef): Promise<void> {
   const ended = await kindred
     .signOut({ account, session: id, reason: 'oidc_lost' }, CALL)
     .catch((error) => isDeletion(error) || ignoreUnknown(error));

@@ -5,7 +5,7 @@ import { CLAIMS_BYTES_MAX } from '../limits.js';
 import type { Claims, Login, SessionRef } from '../store/logins.js';
 
 export const CLAIMS_BY_SCOPE = {
-  openid: ['sub'],
+  openid: ['sub', 'auth_time'],
   profile: ['name', 'preferred_username', 'given_name', 'family_name', 'picture', 'locale'],
   email: ['email', 'email_verified'],
   groups: ['groups'],
@@ -58,7 +58,10 @@ async function callHook(settings: Config['claims'], request: object, timeoutMs: 
     body = Buffer.concat([body, chunk]);
     if (body.length > CLAIMS_BYTES_MAX) throw new Error(`claims.hook_url sent more than ${CLAIMS_BYTES_MAX} bytes`);
   }
-  const reply = hookReply.safeParse(JSON.parse(body.toString()));
+  const json = JSON.parse(body.toString()) as Claims | null;
+  // A mistake elsewhere in the answer must not keep a denied user logged in.
+  if (json?.deny === true) return { deny: true };
+  const reply = hookReply.safeParse(json);
   if (reply.success) return reply.data;
   throw new Error(`claims.hook_url sent invalid claims: ${z.prettifyError(reply.error)}`);
 }

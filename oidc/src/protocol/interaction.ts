@@ -139,7 +139,7 @@ export class Interactions {
     const grant = new this.provider.Grant({ accountId, clientId: login.clientId });
     grant.jti = login.id;
     grant.exp = Math.ceil(login.expiresAt / SECOND_MS);
-    grant.addOIDCScope((interaction.params.scope as string | undefined) ?? 'openid');
+    grant.addOIDCScope(interaction.params.scope as string);
     const result = {
       login: { accountId, ts: Math.floor(login.createdAt / SECOND_MS) },
       consent: { grantId: await grant.save() },

@@ -70,6 +70,12 @@ export function settings(config: Config, keys: Key[]): Configuration {
     responseTypes: ['code'],
     clientAuthMethods: ['client_secret_basic', 'client_secret_post', 'none'],
     claims: CLAIMS_BY_SCOPE,
+    extraParams: {
+      // Plain OAuth clients, as most users of the device grant are, send no scope or only their own.
+      scope({ oidc }, scope = '') {
+        if (!scope.split(' ').includes('openid')) oidc.params!.scope = `openid ${scope}`.trim();
+      },
+    },
     // Many clients read only the ID token.
     conformIdTokenClaims: false,
     interactions: { policy, url: (_, { uid }) => `${prefix}/interaction/${uid}` },
@@ -126,7 +132,6 @@ function metadata(client: ClientConfig): ClientMetadata {
     post_logout_redirect_uris: client.post_logout_redirect_uris,
     backchannel_logout_uri: client.backchannel_logout_uri,
     backchannel_logout_session_required: client.backchannel_logout_session_required,
-    require_auth_time: true,
     response_types: hasRedirects ? ['code'] : [],
     grant_types: [
       'refresh_token',

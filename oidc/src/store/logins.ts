@@ -1,7 +1,7 @@
 // A login is one Kindred session, one grant and one `sid`, all with the same id. Its row is also the outbox: the
 // statement that ends it schedules the back-channel logout and the sign-out at Kindred.
 import { EventEmitter } from 'node:events';
-import { BATCH_MAX, LEASE_MS, RETENTION_MS, REVIEW_INTERVAL_MS } from '../limits.js';
+import { BATCH_MAX, LEASE_MS, RETENTION_MS, RETRY_MS_MAX, REVIEW_INTERVAL_MS } from '../limits.js';
 import { info } from '../log.js';
 import type { Database } from './database.js';
 
@@ -120,6 +120,13 @@ export class Logins extends EventEmitter<{ ended: [clientId: string | null] }> {
   async removeOld(): Promise<void> {
     await this.database.query`
       DELETE FROM oidc_logins WHERE state = 'ended' AND ends_at < ${Date.now() - RETENTION_MS} AND sync_at IS NULL`;
+  }
+
+  /** A retry that was scheduled by a clock that was ahead would otherwise wait for that time. */
+  async resetDistantRetries(): Promise<void> {
+    const limit = Date.now() + 2 * RETRY_MS_MAX;
+    await this.database.query`UPDATE oidc_logins SET notify_at = 0 WHERE state = 'ended' AND notify_at > ${limit}`;
+    await this.database.query`UPDATE oidc_logins SET sync_at = 0 WHERE state = 'ended' AND sync_at > ${limit}`;
   }
 
   async syncAllNow(): Promise<void> {
