@@ -8,6 +8,8 @@ export const CLIENT_NAME_BYTES_MAX = 64;
 /** Of a record that an anonymous request creates. */
 export const PENDING_BYTES_MAX = 16_384;
 export const CLAIMS_BYTES_MAX = 16_384;
+/** Holds an ID token with the largest claims. */
+export const FORM_BYTES_MAX = 2 * CLAIMS_BYTES_MAX;
 /** Of each kind. A further one removes the oldest. */
 export const TOKENS_PER_LOGIN_MAX = 200;
 export const KEYS_MAX = 16;
@@ -20,6 +22,8 @@ export const GUESS_WINDOW_MS = 15 * MINUTE_MS;
 export const CALL_TIMEOUT_MS = 5 * SECOND_MS;
 /** How long a refresh waits for Kindred, and then for the hook, before it uses what is stored. */
 export const REFRESH_WAIT_MS = SECOND_MS;
+/** How long a rotated refresh token still works, for a second tab or a retry after a lost reply. */
+export const ROTATION_GRACE_MS = 30 * SECOND_MS;
 export const STARTUP_WAIT_MS = 3 * SECOND_MS;
 export const DRAIN_MS = 10 * SECOND_MS;
 

@@ -105,6 +105,7 @@ test('a phone logs in with a typed code, and asks for a lifetime', async () => {
   expect(request.lifetimeMs).toBe(86_400_000);
   await page.reload();
   await shows(page, request.number!, 'number');
+  await shows(page, 'Start again');
   await request.approve();
   await shows(page, `Hello, ${accountOf(phone)}`);
 });

@@ -1,4 +1,4 @@
-import { readFileSync, writeFileSync } from 'node:fs';
+import { copyFileSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
@@ -102,6 +102,9 @@ test('the packed package runs its test app', async () => {
   const cwd = temporaryDirectory();
   const env = Object.fromEntries(Object.entries(ENV).filter(([name]) => !/^npm_config_(local_)?prefix$/.test(name)));
   const packed = await run('npm', ['pack', '--silent', '--pack-destination', cwd], { cwd: ROOT, env });
+  // Pins the indirect dependencies. npm drops the entries that the package does not need.
+  copyFileSync(join(ROOT, 'package-lock.json'), join(cwd, 'package-lock.json'));
+  writeFileSync(join(cwd, 'package.json'), '{}');
   const flags = ['--prefix', cwd, '--prefer-offline', '--ignore-scripts', '--no-audit', '--no-fund'];
   await run('npm', ['install', ...flags, `./${packed.stdout.trim()}`], { cwd, env });
   const port = await freePort();

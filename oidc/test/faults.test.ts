@@ -1,6 +1,4 @@
 import { request as forward } from 'node:http';
-import { join } from 'node:path';
-import Sqlite from 'libsql';
 import * as oidc from 'openid-client';
 import { expect, test } from 'vitest';
 import {
@@ -16,20 +14,12 @@ import {
   relay,
   serve,
   SPA,
+  sql,
   startProvider,
   Visitor,
   WIKI,
 } from './support/index.js';
 import { startPostgres } from './support/postgres.js';
-
-/** Brings about in a provider's database what would otherwise take hours. */
-function sql({ directory }: { directory: string }, statement: string): unknown[] {
-  const database = new Sqlite(join(directory, 'oidc.sqlite'));
-  database.exec('PRAGMA busy_timeout = 30000');
-  const rows = database.prepare(statement).all();
-  database.close();
-  return rows;
-}
 
 test('back-channel logouts survive refusals, a crash, a pause, a wrong clock and lost events', async () => {
   const logouts = await backChannel();
@@ -192,7 +182,8 @@ test('two instances share codes, keys and logouts in PostgreSQL', async () => {
   const callback = await visitor.getCode(wiki, phone);
   await race(() => visitor.redeem(wiki, callback));
   const rotating = await logIn(await discover(issuer, SPA), phone);
-  await race(() => rotating.refresh());
+  await Promise.all(Array.from({ length: 8 }, () => rotating.refresh()));
+  await rotating.expectLive();
 
   const published = () =>
     Promise.all(

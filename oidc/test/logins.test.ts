@@ -1,6 +1,6 @@
 import * as oidc from 'openid-client';
 import { expect, test } from 'vitest';
-import { GUESSES_MAX } from '../src/limits.js';
+import { FORM_BYTES_MAX, GUESSES_MAX, ROTATION_GRACE_MS } from '../src/limits.js';
 import {
   accountOf,
   backChannel,
@@ -12,6 +12,7 @@ import {
   logIn,
   newPhone,
   SPA,
+  sql,
   startProvider,
   TV,
   Visitor,
@@ -45,7 +46,7 @@ test('each login is its own session, and only its own client can renew it silent
 });
 
 test('a logout, a revocation and a reused token end the Kindred session, and bad requests end nothing', async () => {
-  const { issuer } = await startProvider({ clients: [WIKI, SPA] });
+  const { issuer, directory } = await startProvider({ clients: [WIKI, SPA] });
   const [wiki, spa, phone] = await Promise.all([discover(issuer), discover(issuer, SPA), newPhone()]);
   const visitor = new Visitor();
   const asked = await logIn(wiki, phone, visitor);
@@ -68,11 +69,29 @@ test('a logout, a revocation and a reused token end the Kindred session, and bad
   await revoked.expectEnded();
   const used = rotated.tokens.refresh_token!;
   await rotated.expectLive();
+  await oidc.refreshTokenGrant(spa, used);
+  sql({ directory }, `UPDATE oidc_records SET consumed_at = consumed_at - ${ROTATION_GRACE_MS}`);
   expect(await oidc.tokenIntrospection(wiki, rotated.tokens.access_token)).toMatchObject({ active: true });
   await expect(oidc.refreshTokenGrant(spa, used)).rejects.toMatchObject({ error: 'invalid_grant' });
   await rotated.expectEnded();
   expect(await oidc.tokenIntrospection(wiki, rotated.tokens.access_token)).toEqual({ active: false });
   await expect.poll(() => companions(phone)).toEqual([]);
+});
+
+test('a login and a logout can start with a POST', async () => {
+  const { issuer } = await startProvider({ clients: [WIKI] });
+  const wiki = await discover(issuer);
+  const visitor = new Visitor();
+  const login = await logIn(wiki, await newPhone(), visitor);
+  const post = ({ pathname, searchParams: body }: URL) =>
+    fetch(issuer + pathname, { method: 'POST', body, redirect: 'manual' });
+  const silent = oidc.buildAuthorizationUrl(wiki, { prompt: 'none', state: 'a&b é' });
+  const redirect = new URL((await post(silent)).headers.get('location')!, silent);
+  const callback = await visitor.redirectOf(redirect);
+  await oidc.authorizationCodeGrant(wiki, callback, { expectedState: 'a&b é' });
+  expect((await post(oidc.buildEndSessionUrl(wiki, { state: 'x'.repeat(FORM_BYTES_MAX) }))).status).toBe(400);
+  expect((await post(login.logoutUrl)).status).toBe(200);
+  await login.expectEnded();
 });
 
 test('an approval serves one login of the app that it named', async () => {

@@ -107,7 +107,13 @@ async function start(): Promise<void> {
 
   const element = document.createElement('kindred-link');
   element.client = kindred;
-  element.texts = { approvedText: 'Logging in…', linkedTitle: 'Logging in…', failedTitle: 'The login failed' };
+  element.texts = {
+    approvedText: 'Logging in…',
+    linkedTitle: 'Logging in…',
+    failedTitle: 'The login failed',
+    cancel: 'Start again',
+    contested: 'Two accounts scanned this code. Unless your phone is asking you to approve, start again.',
+  };
   element.append(samePhoneHint(kindred));
   container.append(element);
 

@@ -1,7 +1,7 @@
 // oidc-provider's storage interface. The library loads a token's grant at every use, so a token ends with its login.
 import { type Adapter, type AdapterPayload, errors, Provider } from 'oidc-provider';
 import { localVerdict } from '../kindred/sync.js';
-import { MINUTE_MS, SECOND_MS } from '../limits.js';
+import { MINUTE_MS, ROTATION_GRACE_MS, SECOND_MS } from '../limits.js';
 import type { Services } from '../services.js';
 import { Records } from '../store/records.js';
 import { admit, limitGuesses, networkOf, tryLater } from './admission.js';
@@ -12,6 +12,7 @@ const address = () => Provider.ctx?.ip ?? '';
 
 export function createAdapter(services: Services, model: string): Adapter {
   const records = new Records(services.database, model);
+  const hasGrace = model === 'RefreshToken';
   const revoke = (id: string) => services.logins.end(id, 'revoked');
 
   async function upsert(id: string, payload: AdapterPayload, seconds = 0): Promise<void> {
@@ -27,14 +28,21 @@ export function createAdapter(services: Services, model: string): Adapter {
     return state ? upsert(id, { kind, jti, uid, iat, exp, state }, seconds) : records.remove(id);
   }
 
+  async function find(id: string): Promise<AdapterPayload | undefined> {
+    if (model === 'Grant' && !(await isUsable(services, id))) return undefined;
+    const payload = await records.find(id);
+    const isInGrace = hasGrace && Math.abs(Date.now() - Number(payload?.consumed) * SECOND_MS) < ROTATION_GRACE_MS;
+    return isInGrace ? { ...payload, consumed: undefined } : payload;
+  }
+
   return {
     upsert: model === 'Session' ? upsertSession : upsert,
-    find: async (id) => (model !== 'Grant' || (await isUsable(services, id)) ? records.find(id) : undefined),
+    find,
     findByUid: () => Promise.resolve(undefined),
     findByUserCode: (code) => limitGuesses(services, address(), () => records.findByUserCode(code)),
     // The library's own check is a separate read, which two concurrent requests both pass.
     async consume(id) {
-      if (!(await records.consume(id))) throw new errors.InvalidGrant(`${model} was used concurrently`);
+      if (!(await records.consume(id)) && !hasGrace) throw new errors.InvalidGrant(`${model} was used concurrently`);
     },
     async destroy(id) {
       // The login goes first, so that a revocation that fails halfway can be repeated.

@@ -93,13 +93,13 @@ export class Interactions {
     if (!session || !isOwnSession(config, session) || !session.name.startsWith(deviceName)) {
       throw new errors.AccessDenied('this session was not approved for this app');
     }
-    if (listed.locked) throw new errors.AccessDenied('the account is locked');
+    if (listed.locked) throw new errors.AccessDenied('the account is locked; contact support');
     const user = { id, account, generation: listed.generation ?? 0, clientId: client.client_id };
     const claims = await loadClaims(config.claims, { ...user, name: listed.name }, CALL_TIMEOUT_MS).catch((error) => {
       warn('the claims hook failed', error);
       throw tryLater(503, 'your profile cannot be loaded right now');
     });
-    if (!claims) throw new errors.AccessDenied('this account may not use this app');
+    if (!claims) throw new errors.AccessDenied('this account may not use this app; ask its administrator for access');
     if (!claims.email && String(interaction.params.scope).split(' ').includes('email')) {
       warn('a client asked for an email address, and the login has none', 'set claims.email or claims.hook_url');
     }

@@ -10,6 +10,7 @@ import type { Key } from '../store/keys.js';
 import { accountFinder } from './account.js';
 import { createAdapter } from './adapter.js';
 import { restoreSessions } from './browser-logins.js';
+import { acceptFormPosts } from './form-posts.js';
 import { Interactions } from './interaction.js';
 import { applyLogout, askToLogOut } from './logout.js';
 import { settings } from './settings.js';
@@ -46,6 +47,7 @@ export function createProvider(services: Services, keys: Key[]): Provider {
       respondWithError(ctx, error);
     }
   });
+  provider.use(acceptFormPosts);
   return provider;
 }
 

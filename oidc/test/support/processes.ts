@@ -4,6 +4,7 @@ import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
+import Sqlite from 'libsql';
 import { expect, inject, onTestFailed, onTestFinished } from 'vitest';
 import { freePort } from './servers.js';
 
@@ -40,6 +41,15 @@ export async function launch(command: string, args: string[], ready: string, opt
 
 export async function cli(...args: string[]): Promise<string> {
   return (await run(process.execPath, [CLI, ...args], { env: ENV })).stdout;
+}
+
+/** Brings about in a provider's database what would otherwise take hours. */
+export function sql({ directory }: { directory: string }, statement: string): unknown[] {
+  const database = new Sqlite(join(directory, 'oidc.sqlite'));
+  database.exec('PRAGMA busy_timeout = 30000');
+  const rows = database.prepare(statement).all();
+  database.close();
+  return rows;
 }
 
 /** `config` adds to a configuration file that works with the shared cluster. */

@@ -5,10 +5,10 @@ import { type AddressInfo, connect, createServer, type Server, type Socket } fro
 import { text } from 'node:stream/consumers';
 import { onTestFinished } from 'vitest';
 
-const PORTS_PER_WORKER = 3_000;
+const PORTS_PER_WORKER = 600;
 let nextPort = randomInt(PORTS_PER_WORKER);
 
-/** Below the ephemeral range and apart from other workers' ports, so that it stays free while a process restarts. */
+/** Apart from ephemeral ports and those of other workers and suites, so it stays free while a process restarts. */
 export async function freePort(): Promise<number> {
   for (;;) {
     const port = 10_100 + (Number(process.env.VITEST_POOL_ID) % 3) * PORTS_PER_WORKER + (nextPort++ % PORTS_PER_WORKER);
