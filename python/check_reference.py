@@ -16,6 +16,7 @@ ENTRY_POINTS = {
     "Backend.events",
     "Backend.revoke_access",
     "DjangoMiddleware",
+    "DjangoOidcMiddleware",
     "Kindred",
     "Kindred.watch_session",
     "KindredMiddleware",

@@ -1,6 +1,7 @@
 """The same app in Flask and Django, as factories for gunicorn and uvicorn."""
 
 import os
+import time
 
 from kindred_server import SyncKindred, WsgiMiddleware, session_of, verify_webhook
 
@@ -27,6 +28,8 @@ def flask():
     app.add_url_rule("/<path:_>", "all", lambda _: answer(request, request.get_data()), methods=["GET", "POST"])
     # The workers inherit a ready checker without its thread.
     kindred.start()
+    while not kindred.is_ready:
+        time.sleep(0.02)
     return WsgiMiddleware(app, kindred, exempt=EXEMPT)
 
 

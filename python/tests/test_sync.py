@@ -147,7 +147,7 @@ def test_a_mounted_app_is_checked_once_without_a_raw_target(cluster, phone):
 
 def test_a_checked_session_is_accepted_until_a_lock(cluster):
     phone = cluster.register()
-    with ready(cluster, phone, require_dpop=False, enforce_locks=True) as kindred:
+    with ready(cluster, phone, public_url=None, require_dpop=False, enforce_locks=True) as kindred:
         result = kindred.check("GET", URL, {"Authorization": f"Bearer {phone.token}"})
         assert (result.session.id, result.headers) == (phone.session, {})
         assert kindred.is_accepted(result.session) and kindred.revocations_age_ms is not None

@@ -4,6 +4,7 @@ SECRET_KEY = os.environ["DJANGO_SECRET_KEY"]
 ALLOWED_HOSTS = ["localhost"]
 ROOT_URLCONF = "urls"
 LOGIN_REDIRECT_URL = "/"
+LOGOUT_REDIRECT_URL = "/"
 DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": os.environ["DJANGO_DATABASE"]}}
 INSTALLED_APPS = ["django.contrib.auth", "django.contrib.contenttypes", "django.contrib.sessions"]
 AUTHENTICATION_BACKENDS = ["django.contrib.auth.backends.ModelBackend"]
@@ -16,7 +17,7 @@ MIDDLEWARE = [
 # Log in with your phone
 ISSUER = os.environ["OIDC_ISSUER"]
 AUTHENTICATION_BACKENDS += ["mozilla_django_oidc.auth.OIDCAuthenticationBackend"]
-MIDDLEWARE += ["mozilla_django_oidc.middleware.SessionRefresh"]
+MIDDLEWARE += ["kindred_server.DjangoOidcMiddleware"]
 OIDC_RP_CLIENT_ID = "django"
 OIDC_RP_CLIENT_SECRET = os.environ["OIDC_CLIENT_SECRET"]
 OIDC_RP_SIGN_ALGO = "RS256"
@@ -25,5 +26,4 @@ OIDC_OP_AUTHORIZATION_ENDPOINT = f"{ISSUER}/authorize"
 OIDC_OP_TOKEN_ENDPOINT = f"{ISSUER}/token"
 OIDC_OP_USER_ENDPOINT = f"{ISSUER}/userinfo"
 OIDC_OP_JWKS_ENDPOINT = f"{ISSUER}/jwks"
-OIDC_RENEW_ID_TOKEN_EXPIRY_SECONDS = 5
-LOGOUT_REDIRECT_URL = f"{ISSUER}/logout?client_id=django"
+OIDC_STORE_ACCESS_TOKEN = OIDC_STORE_ID_TOKEN = True

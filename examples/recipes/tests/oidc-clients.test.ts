@@ -29,10 +29,7 @@ const CLIENTS = [
     home: urls.django,
     account: () => `${randomUUID()}@example.com`,
     logIn: (page: Page) => page.getByRole('link', { name: 'Log in with your phone' }).click(),
-    async logOut(page: Page) {
-      await click(page, 'Sign out');
-      await click(page, 'Log out');
-    },
+    logOut: (page: Page) => click(page, 'Sign out'),
   },
 ];
 
@@ -45,7 +42,7 @@ describe.each(CLIENTS)('$name', ({ name, home, account, logIn, logOut }) => {
     expect(await visit()).toBe(false);
     await logIn(page);
     expect((await scan(page, phone)).name).toContain(name);
-    await renew(page, name, home);
+    if (name === 'oauth2-proxy') await expectRefresh(page);
     expect(await visit()).toBe(true);
     await logOut(page);
     await expect.poll(() => companions(phone)).toEqual([]);
@@ -53,23 +50,20 @@ describe.each(CLIENTS)('$name', ({ name, home, account, logIn, logOut }) => {
     expect(await visit()).toBe(false);
     await logIn(page);
     await phone.unlink((await scan(page, phone)).id);
-    if (name === 'Django') await expectOnlyGetIsRefused(page);
+    if (name === 'Django') await expectPostIsRefused(page);
     await expect.poll(visit).toBe(false);
     await logIn(page);
     await qrCode(page).waitFor();
   });
 });
 
-/** Waits until the client checks the login again. Auth.js always does, and the others then change their cookie. */
-async function renew(page: Page, name: string, home: string): Promise<void> {
-  if (name === 'Auth.js') return;
-  const cookies = async () => (await page.request.get(home, { maxRedirects: 0 })).headers()['set-cookie'] ?? '';
-  await expect.poll(cookies).toMatch(/sessionid=|_oauth2_proxy=/);
+async function expectRefresh(page: Page): Promise<void> {
+  const cookies = async () => (await page.request.get(urls.proxy, { maxRedirects: 0 })).headers()['set-cookie'] ?? '';
+  await expect.poll(cookies).toContain('_oauth2_proxy=');
 }
 
-/** A limit of SessionRefresh. If this fails after an update, remove the guide's warning. */
-async function expectOnlyGetIsRefused(page: Page): Promise<void> {
-  await expect.poll(async () => (await page.request.get(urls.django, { maxRedirects: 0 })).status()).toBe(302);
+/** Someone who holds the cookie need not send a GET, which is all that the library's SessionRefresh checks. */
+async function expectPostIsRefused(page: Page): Promise<void> {
   const form = { csrfmiddlewaretoken: await page.locator('input').inputValue() };
-  expect(await (await page.request.post(urls.django, { form })).text()).toContain('Hello');
+  await expect.poll(async () => (await page.request.post(urls.django, { form })).text()).toContain('Log in');
 }

@@ -4,6 +4,7 @@
 |---|---|
 | Admit only requests and WebSockets with a valid session | `Kindred`, `KindredMiddleware` and `session_of` |
 | Do that for requests in Flask or Django | `SyncKindred` with `WsgiMiddleware` or `DjangoMiddleware` |
+| Make an unlink end a Django login by OpenID Connect | `DjangoOidcMiddleware` |
 | Sign devices out after a password change | `Backend.revoke_access` |
 | List sessions, or lock or delete an account | `Backend`, or `SyncBackend` without asyncio |
 | Receive webhooks | `WebhookApp`, or `verify_webhook` without ASGI |
@@ -25,6 +26,7 @@ from .guard import session_of
 from .kindred import Kindred
 from .sync.backend import SyncBackend
 from .sync.django import DjangoMiddleware
+from .sync.django_oidc import DjangoOidcMiddleware
 from .sync.kindred import CheckResult, SyncKindred
 from .sync.wsgi import WsgiMiddleware
 from .webhooks import verify_webhook
@@ -39,6 +41,7 @@ __all__ = [
     "CheckResult",
     "ConfigurationError",
     "DjangoMiddleware",
+    "DjangoOidcMiddleware",
     "Event",
     "EventStream",
     "Kindred",

@@ -49,7 +49,7 @@ class Kindred:
         self,
         backend: Backend | None = None,
         *,
-        public_url: str | Iterable[str] = (),
+        public_url: str | Iterable[str] | None = (),
         require_dpop: bool = True,
         enforce_locks: bool = False,
         nonce_key: str | bytes | None = None,
@@ -63,7 +63,7 @@ class Kindred:
         settings = CheckSettings(
             nonce_key=derive_key(own_key if nonce_key is None else nonce_key),
             is_nonce_key_fixed=nonce_key is not None,
-            public_urls=parse_public_urls(public_url),
+            public_urls=parse_public_urls(() if public_url is None else public_url),
             require_dpop=require_dpop,
             use_shared=SharedReplayCache(is_first_use).use if is_first_use else None,
         )

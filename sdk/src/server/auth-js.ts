@@ -56,7 +56,7 @@ interface Account {
  * through the provider with the id `kindred`, and needs no backend key.
  *
  * Each read of a session asks the provider. If that fails or takes over 5 s, the session is accepted until the end of
- * its lifetime. If the provider refuses the client's secret, the session ends.
+ * its lifetime. It ends if the Kindred session is suspended, or if the provider refuses the client's secret.
  */
 export function authJsHooks(options: AuthJsOptions = {}): AuthJsHooks {
   return {
@@ -105,6 +105,8 @@ async function askForEnd(options: AuthJsOptions, login: Login): Promise<number |
     const response = await call(url, { method: 'POST', body });
     isRefused = response.status === 400 || response.status === 401;
     const text = await response.text();
+    // A suspension has status 503, as an outage may.
+    if (text.includes('"temporarily_unavailable"')) return 0;
     if (!response.ok) throw new Error(`status ${response.status}`);
     const { active, exp } = JSON.parse(text) as Record<string, unknown>;
     return active === true && typeof exp === 'number' ? exp * 1_000 : 0;

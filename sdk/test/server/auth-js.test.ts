@@ -7,6 +7,7 @@ import { DAY_MS, serve } from './support.js';
 test.each([
   [503, '', DAY_MS, true],
   [503, '', -1, false],
+  [503, '{"error":"temporarily_unavailable"}', DAY_MS, false],
   [429, '', DAY_MS, true],
   [200, '<h1>Maintenance</h1>', DAY_MS, true],
   [200, '{"active":false}', DAY_MS, false],

@@ -1,6 +1,6 @@
 // Installs the npm packages that are missing, and this checkout's SDK as a user gets it: compiled, behind its exports.
 import { execFileSync } from 'node:child_process';
-import { copyFileSync, rmSync, statSync, symlinkSync } from 'node:fs';
+import { copyFileSync, readdirSync, rmSync, statSync, symlinkSync } from 'node:fs';
 import { join } from 'node:path';
 
 const root = join(import.meta.dirname, '../../../..');
@@ -15,8 +15,14 @@ for (const directory of ['sdk', 'oidc', 'examples/recipes']) {
 }
 
 // Not sdk/dist, which the SDK's own tests delete and rebuild.
-const sdk = join(root, 'examples/recipes/node_modules/@kindred/sdk');
-rmSync(sdk, { recursive: true, force: true });
-run('sdk', 'node_modules/.bin/tsc', '--noCheck', '--outDir', join(sdk, 'dist'));
-copyFileSync(join(root, 'sdk/package.json'), join(sdk, 'package.json'));
-symlinkSync('../../../../../sdk/node_modules', join(sdk, 'node_modules'));
+const installed = 'examples/recipes/node_modules/@kindred/sdk';
+const sources = readdirSync(join(root, 'sdk/src'), { recursive: true }).map((file) => join('src', file));
+const builtAt = changedAt(installed, 'package.json');
+if (['package.json', 'tsconfig.json', 'src', ...sources].some((file) => changedAt('sdk', file) >= builtAt)) {
+  const sdk = join(root, installed);
+  rmSync(sdk, { recursive: true, force: true });
+  run('sdk', 'node_modules/.bin/tsc', '--noCheck', '--outDir', join(sdk, 'dist'));
+  symlinkSync('../../../../../sdk/node_modules', join(sdk, 'node_modules'));
+  // Last, because it marks the build as complete.
+  copyFileSync(join(root, 'sdk/package.json'), join(sdk, 'package.json'));
+}

@@ -66,7 +66,7 @@ async function startProvider(cluster: Record<string, string>) {
     claims: { email: 'account' },
     clients: [
       client('next', 'Auth.js', '/api/auth/callback/kindred'),
-      client('django', 'Django', '/oidc/callback/'),
+      { ...client('django', 'Django', '/oidc/callback/'), access_token_lifetime: '24h' },
       { ...client('proxy', 'oauth2-proxy', '/oauth2/callback'), access_token_lifetime: '10s' },
     ],
   };
@@ -86,7 +86,8 @@ async function startProxy(program: string) {
 
 async function startDjango(admin: string) {
   const variables = {
-    PYTHONPATH: 'django',
+    PYTHONPATH: 'django:../../python/src',
+    PYTHONDONTWRITEBYTECODE: '1',
     DJANGO_SETTINGS_MODULE: 'settings',
     DJANGO_SECRET_KEY: secret,
     DJANGO_DATABASE: join(directory, 'django.sqlite'),

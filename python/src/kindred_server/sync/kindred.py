@@ -61,7 +61,7 @@ class SyncKindred:
         self,
         backend: SyncBackend | None = None,
         *,
-        public_url: str | Iterable[str] = (),
+        public_url: str | Iterable[str] | None = (),
         require_dpop: bool = True,
         enforce_locks: bool = False,
         nonce_key: str | bytes | None = None,
@@ -77,7 +77,7 @@ class SyncKindred:
         create = partial(
             Kindred,
             self.backend.inner,
-            public_url=as_list(public_url),
+            public_url=None if public_url is None else as_list(public_url),
             require_dpop=require_dpop,
             enforce_locks=enforce_locks,
             nonce_key=nonce_key,
