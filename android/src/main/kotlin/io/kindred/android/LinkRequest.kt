@@ -59,7 +59,7 @@ public class LinkRequest internal constructor(
      */
     public val lookalikes: List<Device> =
         devices
-            .filter { !it.isPrimary && !it.isPinned }
+            .filter { !it.isPrimary && !it.isPinned && !it.isCurrent }
             .filter { it.description.name == device.name && it.description.platform == device.platform }
             .sortedBy { it.lastSeenAtMillis }
 

@@ -5,6 +5,7 @@ import io.kindred.android.support.Phone
 import io.kindred.android.support.failure
 import io.kindred.android.support.newAccount
 import io.kindred.android.support.test
+import io.kindred.android.transport.fromStatus
 import kotlinx.coroutines.CompletableDeferred
 import kotlinx.coroutines.async
 import kotlinx.coroutines.awaitCancellation
@@ -44,10 +45,10 @@ class CompanionTest {
     private suspend fun signOutOf(device: Phone) =
         device.kindred.watch().filterIsInstance<AccountEvent.SignedOut>().first().signOut
 
-    private suspend fun abandonedQr(): String {
+    private suspend fun abandonedQr(device: Phone = tablet): String {
         var qr = ""
         failure<Closed> {
-            tablet.kindred.link {
+            device.kindred.link {
                 qr = checkNotNull(it.qr)
                 throw Closed()
             }
@@ -101,6 +102,41 @@ class CompanionTest {
     }
 
     @Test
+    fun `a code is sent again if the account's request arrives after it`() = test {
+        val account = phone.signIn().account
+        phone.kindred.gateway.codeRequest = Duration.ZERO
+        val missed = CompletableDeferred<Unit>()
+        phone.network = { method, chain ->
+            val response = chain.proceed(chain.request())
+            val reason = fromStatus(Cluster.url, response::header)?.reason
+            if (method == "ScanTicket" && reason == Reason.TICKET_NOT_FOUND) missed.complete(Unit)
+            response
+        }
+        val scan = async { failure<KindredException> { phone.kindred.scan("BBBB-BBBB") } }
+        missed.await()
+        failure<Closed> { tablet.kindred.linkByCode(account) { throw Closed() } }
+        assertEquals(Reason.CODE_MISMATCH, scan.await().reason)
+    }
+
+    @Test
+    fun `a companion is not offered to replace itself`() = test {
+        tablet.kindred.join(newAccount())
+        assertEquals(emptyList<Device>(), tablet.kindred.scan(abandonedQr(phone)).lookalikes)
+    }
+
+    @Test
+    fun `a pending recovery outlasts a failed join, and is dropped once a code is shown`() = test {
+        val account = phone.signIn().account
+        failure<Closed> { tablet.kindred.signIn(account) { throw Closed() } }
+        tablet.prompt = SignaturePrompt { false }
+        failure<KindredException.PromptRefused> { tablet.restart().signInOrJoin(account) }
+        tablet.prompt = null
+        assertTrue(tablet.restart().state.first() is DeviceState.Recovering)
+        failure<Closed> { tablet.kindred.signInOrJoin(account) { throw Closed() } }
+        assertEquals(DeviceState.New, tablet.kindred.state.first())
+    }
+
+    @Test
     fun `the shorter lifetime ends the session`() = test {
         phone.signIn()
         for (lifetime in listOf(Duration.ZERO, 366.days)) {
@@ -131,6 +167,14 @@ class CompanionTest {
         val second = phone.kindred.scan(abandonedQr()).approve(byteArrayOf(7))
         assertEquals(second, tablet.restart().cancelLink()?.id)
         assertEquals(listOf<Byte>(7), tablet.kindred.envelope()?.toList())
+    }
+
+    @Test
+    fun `a link starts again if its session began and ended while the app was closed`() = test {
+        val primary = phone.signIn().id
+        phone.kindred.unlink(phone.kindred.scan(abandonedQr()).approve())
+        val session = tablet.restart().link(onPairing = owner())
+        assertEquals(listOf(primary, session.id), tablet.deviceIds())
     }
 
     @Test

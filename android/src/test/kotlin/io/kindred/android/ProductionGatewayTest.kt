@@ -87,6 +87,12 @@ class ProductionGatewayTest {
             assertEquals(listOf(laptop, session.id), new.deviceIds())
             assertEquals(mapOf("Register" to Protocol.HTTP_2, "StartRecovery" to Protocol.HTTP_2), withLogin)
 
+            val other = newAccount()
+            val tablet = Phone(url = url, http = http).kindred
+            val withoutLogin = failure<KindredException.Refused> { tablet.join(other) }
+            assertTrue(withoutLogin.advice, "pass its JWT as ownerToken" in withoutLogin.advice)
+            assertTrue(tablet.join(other, login(other)).isJoined)
+
             val call = PlainCall(Methods.GET_CLUSTER, GetClusterRequest.getDefaultInstance())
             val untrusted = failure<KindredException.Unavailable> {
                 Phone(url = url).kindred.gateway.once(call, Operation(Purpose.SIGN_IN, DEADLINE))

@@ -62,7 +62,7 @@ internal class Join(
         request(operation)
     } catch (error: KindredException.Unavailable) {
         if (error.tombstone == null) throw error
-        client.store.update { clearRegistration().retireKey() }
+        client.store.update { clearRegistration().clearRecovering().retireKey() }
         request(operation)
     }
 

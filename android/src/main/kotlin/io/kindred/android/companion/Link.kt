@@ -79,8 +79,6 @@ internal class Link(
         val record = client.refreshSession(operation)
         if (record.hasSignedIn()) return null
         if (record.hasPairing()) return TicketWatch(client, record, onPairing)
-        // The user no longer wants this device to replace the primary.
-        store.update { clearRecovering() }
         if (withoutTicket(operation)) return null
         return LinkStep(Diagnosis.Stage.OPEN, region = "", isRequester = true).attempt { open(operation) }
     }
@@ -97,7 +95,8 @@ internal class Link(
         val reply = client.gateway.unary(call, operation)
         if (reply.ticket.size() != Limits.ID_BYTES) throw incompleteReply("ticket")
         val opened = StoredPairing.newBuilder().setTicket(reply.ticket).setTerms(terms)
-        return TicketWatch(client, store.update { setPairing(opened) }, onPairing, reply)
+        // The user no longer wants this device to replace the primary.
+        return TicketWatch(client, store.update { clearRecovering().setPairing(opened) }, onPairing, reply)
     }
 }
 

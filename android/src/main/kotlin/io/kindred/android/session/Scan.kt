@@ -29,33 +29,26 @@ import io.kindred.pairing.v1.DenyTicketReply
 import io.kindred.pairing.v1.DenyTicketRequest
 import io.kindred.pairing.v1.ScanTicketReply
 import io.kindred.pairing.v1.ScanTicketRequest
+import io.kindred.session.v1.ListSessionsReply
 import io.kindred.session.v1.WatchAccountReply
 import kotlinx.coroutines.flow.filterIsInstance
 import kotlinx.coroutines.flow.first
 import kotlinx.coroutines.sync.Mutex
 import kotlinx.coroutines.sync.withLock
 import kotlinx.coroutines.withTimeoutOrNull
+import kotlin.time.Duration
 
 internal suspend fun Identity.scan(input: ScanInput): LinkRequest {
-    val requested = lookAtAccount(awaitsRequest = input is ScanInput.Code)
-    val message = ScanTicketRequest.newBuilder().setHomeRegion(homeRegion)
-    val topic: Topic
-    when (input) {
-        is ScanInput.Qr -> {
-            message.reference = input.reference
-            topic = Topic.Ticket(input.ticket)
-            client.nonces.keep(topic, input.nonce)
-        }
-
-        is ScanInput.Code -> {
-            message.code = input.letters
-            topic = requested?.let(Topic::Ticket) ?: Topic.Code(accountTopic)
-        }
-    }
-    val request = SignedRequest(Methods.SCAN_TICKET, Arguments.scan(input)) { message.setProof(it) }
+    // This refreshes the devices, for the lookalikes, and the epoch, so that the scan is signed once.
+    val view = optional { list(Operation(Purpose.READ_ACCOUNT, client.gateway.optionalStep)) }
     val qr = input as? ScanInput.Qr
     val region = qr?.region ?: homeRegion
-    val reply = LinkStep(Diagnosis.Stage.SCAN, region).attempt { send(client.operation(Purpose.SCAN), request, topic) }
+    val reply = LinkStep(Diagnosis.Stage.SCAN, region).attempt {
+        when (input) {
+            is ScanInput.Qr -> sendQr(input)
+            is ScanInput.Code -> sendCode(input, view)
+        }
+    }
     if (reply.ticket.size() != Limits.ID_BYTES) throw incompleteReply("ticket")
     // The QR code's key did not pass through the cluster, so approving it binds the link to the device in view.
     val decision = Decision(this, reply, qr?.ticket ?: reply.ticket, qr?.deviceKey ?: reply.deviceKey)
@@ -64,21 +57,44 @@ internal suspend fun Identity.scan(input: ScanInput): LinkRequest {
     return LinkRequest(decision, reply, devices, region)
 }
 
+private suspend fun Identity.sendQr(qr: ScanInput.Qr): ScanTicketReply {
+    val message = ScanTicketRequest.newBuilder().setHomeRegion(homeRegion).setReference(qr.reference)
+    val request = SignedRequest(Methods.SCAN_TICKET, Arguments.scan(qr)) { message.setProof(it) }
+    val topic = Topic.Ticket(qr.ticket)
+    client.nonces.keep(topic, qr.nonce)
+    return send(client.operation(Purpose.SCAN), request, topic)
+}
+
 /**
- * Refreshes the devices, for the lookalikes, and the epoch, so that the scan is signed once. A code works only after
- * its request has reached the account, so with [awaitsRequest] it also waits for that, and returns the ticket.
+ * A code for one account works only after its request has reached that account, and a code for any account has no
+ * request. Each miss counts as a guess, so only a late request causes a repeat.
  */
-private suspend fun Identity.lookAtAccount(awaitsRequest: Boolean): ByteString? {
+private suspend fun Identity.sendCode(code: ScanInput.Code, view: ListSessionsReply?): ScanTicketReply {
+    val message = ScanTicketRequest.newBuilder().setHomeRegion(homeRegion).setCode(code.letters)
+    val request = SignedRequest(Methods.SCAN_TICKET, Arguments.scan(code)) { message.setProof(it) }
+    val requested = awaitLinkRequest(view, client.gateway.codeRequest)
+    val operation = client.operation(Purpose.SCAN)
     try {
-        val view = list(Operation(Purpose.READ_ACCOUNT, client.gateway.optionalStep))
-        if (!awaitsRequest) return null
-        val events = accountStream { view }.filterIsInstance<StreamItem.Message<WatchAccountReply>>()
-        val event = withTimeoutOrNull(client.gateway.codeRequest) { events.first { it.reply.hasLinkRequested() } }
-        return event?.reply?.linkRequested?.ticket
-    } catch (_: KindredException) {
-        // The scan works without this, and reports any failure that also concerns it.
-        return null
+        return send(operation, request, requested ?: Topic.Code(accountTopic))
+    } catch (error: KindredException.Refused) {
+        if (requested != null || error.reason != Reason.TICKET_NOT_FOUND) throw error
+        val late = awaitLinkRequest(view, minOf(client.gateway.optionalStep, operation.remaining)) ?: throw error
+        return send(operation, request, late)
     }
+}
+
+private suspend fun Identity.awaitLinkRequest(view: ListSessionsReply?, timeout: Duration): Topic? {
+    if (view == null) return null
+    val events = accountStream { view }.filterIsInstance<StreamItem.Message<WatchAccountReply>>()
+    val event = optional { withTimeoutOrNull(timeout) { events.first { it.reply.hasLinkRequested() } } }
+    return event?.let { Topic.Ticket(it.reply.linkRequested.ticket) }
+}
+
+/** The scan works without this step, and reports any failure that also concerns it. */
+private inline fun <T> optional(step: () -> T): T? = try {
+    step()
+} catch (_: KindredException) {
+    null
 }
 
 /** The owner's answer to one scan. Repeating an answer sends the same signed request, and gets its stored reply. */
