@@ -31,7 +31,9 @@ test.each(ALGORITHMS)(
       state: 'skipped',
       stall: undefined,
     });
-    expect((await refusal(tablet.join({ account: newAccount() }))).reason).toBe('ALREADY_LINKED');
+    const refused = { reason: 'ALREADY_LINKED', advice: expect.stringContaining('call signOut') };
+    await expect(tablet.join({ account: newAccount() })).rejects.toMatchObject(refused);
+    await expect(tablet.signIn({ account: login.account })).rejects.toMatchObject(refused);
   },
 );
 
@@ -154,7 +156,7 @@ test('bad options are refused before anything is stored', async () => {
   const device = await open('laptop');
   const account = newAccount();
   const field = async (call: Promise<unknown>) => (await refusal(call)).metadata.field;
-  for (const lifetimeMs of [999, -1, 1_000.5, NaN, 366 * 24 * HOUR_MS, '5000' as never]) {
+  for (const lifetimeMs of [0, 999, -1, 1_000.5, NaN, 366 * 24 * HOUR_MS, '5000' as never]) {
     for (const call of ['link', 'join', 'signIn'] as const) {
       expect(await field(device[call]({ account, lifetimeMs }))).toBe('lifetimeMs');
     }

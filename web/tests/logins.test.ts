@@ -29,6 +29,7 @@ test('a browser that logs in and a shared computer are in one list', async ({ ne
 
   await backend('revoke-access', { account, reason: 'password_changed', show_reason: true });
   expect(await ui.fact(laptop, 'Reason').innerText()).toBe('Password changed.');
+  expect(await ui.fact(laptop, 'By').innerText()).toBe('The app');
   await capture(laptop, 'app-reason');
 });
 

@@ -166,11 +166,12 @@ export class KindredLinkElement extends KindredElement {
   #settings(): Settings {
     const attribute = (name: string) => this.getAttribute(name) || undefined;
     const isShared = this.hasAttribute('shared');
+    const lifetime = attribute('lifetime-ms') ?? (isShared ? SHARED_LIFETIME_MS : undefined);
     return {
       account: attribute('account'),
       startsWithCode: attribute('method') === 'code',
       showsStatus: !this.hasAttribute('hide-status'),
-      lifetimeMs: Number(attribute('lifetime-ms') ?? (isShared ? SHARED_LIFETIME_MS : 0)),
+      lifetimeMs: lifetime === undefined ? undefined : Number(lifetime),
       isTabOnly: isShared && !this.#client,
       device: { name: attribute('device-name'), appVersion: attribute('app-version') },
     };

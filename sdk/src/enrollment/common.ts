@@ -23,9 +23,10 @@ export function checkEndCompanions(value: boolean | undefined): boolean | undefi
   return value;
 }
 
-/** Returns 0 for no limit. */
-export function checkLifetime(ms = 0): number {
-  if (ms === 0 || (Number.isInteger(ms) && ms >= LIFETIME_MS_MIN && ms <= LIFETIME_MS_MAX)) return ms;
+/** Returns the wire's 0 for no limit. A caller's 0 is refused, because it may mean that no time is left. */
+export function checkLifetime(ms?: number): number {
+  if (ms === undefined) return 0;
+  if (Number.isInteger(ms) && ms >= LIFETIME_MS_MIN && ms <= LIFETIME_MS_MAX) return ms;
   throw invalid('lifetimeMs', 'a whole number of ms, from 1 s to 365 days');
 }
 

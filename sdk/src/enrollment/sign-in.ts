@@ -1,7 +1,7 @@
 // What a device does after the app's own login, whether or not the account exists.
 import { Scope } from '../concurrency/abort.js';
 import type { Context } from '../context.js';
-import { hasReason, invalid, KindredError } from '../errors.js';
+import { hasReason, invalid, KindredError, withAdvice } from '../errors.js';
 import { Identity } from '../session/identity.js';
 import type { Tokens } from '../session/tokens.js';
 import type { LinkedPhase, PairingPhase, RecoveringPhase } from '../storage/record.js';
@@ -20,11 +20,17 @@ type Started = Promise<LinkedPhase | PairingPhase | RecoveringPhase>;
 /** Runs `start`, then waits for the recovery or approval that it returns. Only that wait has no default deadline. */
 export function afterLogin(ctx: Context, options: SignInOptions, start: (signal: AbortSignal) => Started) {
   return ctx.wait(options, async (signal) => {
-    const phase = await new Scope([signal], options.timeoutMs ?? ctx.timeoutMs).run(start);
+    const phase = await new Scope([signal], options.timeoutMs ?? ctx.timeoutMs).run(start).catch(explainLinked);
     if (phase.kind === 'recovering') return awaitRecovery(ctx, phase, options, signal);
     if (phase.kind === 'pairing') return link(ctx, options, signal);
     return phase.role === 'primary' ? phase : withListing(ctx, phase, signal);
   });
+}
+
+function explainLinked(error: unknown): never {
+  if (!(error instanceof KindredError) || error.reason !== 'ALREADY_LINKED') throw error;
+  const cause = 'this device has a session in another account or role';
+  throw withAdvice(error, `${cause}; keep it, or call signOut and have the user log in again`);
 }
 
 export async function joinByLogin(ctx: Context, tokens: Tokens, options: JoinOptions, signal: AbortSignal): Started {

@@ -50,7 +50,7 @@ export function SignedOut({ details, next, onNext }: { details: Details; next: s
   );
 }
 
-function actor({ reason, by: { kind, name } }: Details) {
+function actor({ reason, appReason, by: { kind, name } }: Details) {
   switch (kind) {
     case 'self':
       return 'This device';
@@ -58,7 +58,7 @@ function actor({ reason, by: { kind, name } }: Details) {
       if (name !== undefined) return <Name>{name}</Name>;
       return reason === 'PRIMARY_REPLACED' ? 'The new phone' : 'Another of your devices';
     case 'operator':
-      if (name?.startsWith('backend:')) return 'The app';
+      if (appReason) return 'The app';
       return <>An operator {name && <Name>{name}</Name>}</>;
     default:
       return 'The service';
