@@ -23,7 +23,11 @@ jobs:
         run: scripts/version check "$GITHUB_REF_NAME"
       - name: Let Git read a checkout that another user owns
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      # The Makefile installs Helm and Node.js with it.
+      # The provider's image needs a self-contained Node.js, which conda-forge's is not.
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 22
+      # The Makefile installs Helm with it.
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba

@@ -7,7 +7,6 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use kindred_cli::config::Join;
 use kindred_core::cluster::version::ClusterVersion;
-use kindred_node::JoinMode;
 use serde::Deserialize;
 use toml::Table;
 
@@ -284,11 +283,7 @@ impl Scenario {
         setup.bootstrap_window = Duration::from_millis(parse_ms(&self.world.founds_for)?);
         setup.event_retention = Duration::from_millis(parse_ms(&self.world.event_retention)?);
         setup.reuses_deleted_ids = self.world.reuse_deleted_ids;
-        setup.join = match self.world.join {
-            Join::Off => JoinMode::Off,
-            Join::Approval => JoinMode::Approval,
-            Join::Allowed => JoinMode::Allowed,
-        };
+        setup.join = self.world.join.for_node();
         setup.old_release = ClusterVersion(self.world.upgrades_from);
         setup.admission = self.admission.config(seed);
         Ok(setup)

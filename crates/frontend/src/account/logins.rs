@@ -205,6 +205,9 @@ fn explain(failure: Failure) -> Failure {
             let why = "a device of the account must approve this one; open a ticket with a typed code for the account";
             failure.with(JOIN, JoinMode::Approval.name()).with(WHY, why)
         }
+        Reason::CompanionLimitReached => {
+            failure.with(WHY, "sign a device out first, from another device or through the app's backend")
+        }
         Reason::AccountNotFound => failure.with(WHY, "the account has no primary; sign in as its primary instead"),
         _ if failure.is_invalid("login") => login_predates("a device was signed out or the user's access was revoked"),
         _ => failure,

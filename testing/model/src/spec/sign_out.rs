@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use kindred_core::account::event_log::EventKind;
 use kindred_core::id::{AccountId, PublicKey, SessionId};
-use kindred_core::model::{AuditKind, Deletion, Device, EndReason, Rejection, Role, Session};
+use kindred_core::model::{AuditKind, Deletion, Device, EndReason, Rejection, Role, Session, Tombstone};
 use kindred_core::state_machine::command::Principal;
 use kindred_core::state_machine::outcome::{Outcome, Reply, SweepResult};
 
@@ -40,16 +40,25 @@ impl Account {
                 }
             }
         };
-        self.change_set(step, &step.cause(), None, &[(id, reason)]);
+        self.expel(step, &[(id, reason)]);
         self.reply_about_ended(id)
     }
 
     pub(super) fn revoke(&mut self, step: &mut Step<'_>, id: SessionId) -> Reply {
         if let Some((caller, _)) = self.caller_and_target(step, id)? {
             require(matches!(caller, Caller::Operator), Rejection::CallerNotAllowed)?;
-            self.change_set(step, &step.cause(), None, &[(id, EndReason::CredentialCompromised)]);
+            self.expel(step, &[(id, EndReason::CredentialCompromised)]);
         }
         self.reply_about_ended(id).or_else(|_| sign_out_lost(step, id, EndReason::CredentialCompromised))
+    }
+
+    /// A joined device must not come back through a recovery that has no wait (I50).
+    fn expel(&mut self, step: &Step<'_>, ends: &[(SessionId, EndReason)]) -> Vec<Tombstone> {
+        let tombstones = self.change_set(step, &step.cause(), None, ends);
+        if self.awaits_primary && tombstones.iter().any(|it| it.session.joined) {
+            self.cancel_recovery(step);
+        }
+        tombstones
     }
 
     /// `None` if the target is not live. A token can act only on its own session (I11).
@@ -78,7 +87,7 @@ impl Account {
             Caller::Device(device) => may_end(device, other, step.now()).is_ok(),
         });
         self.auth_epoch += 1;
-        let tombstones = self.change_set(step, &step.cause(), None, &with_reason(&ends, EndReason::LogoutOthers));
+        let tombstones = self.expel(step, &with_reason(&ends, EndReason::LogoutOthers));
         Ok(Outcome::EndedOthers { tombstones, set_version: self.set_version, auth_epoch: self.auth_epoch })
     }
 

@@ -82,7 +82,8 @@ impl Tx<'_> {
         let before = account.clone();
         let session = account.sessions.remove(position);
         let tombstone = self.new_tombstone(&account, session, reason, actor_of(&invocation.principal), invocation);
-        self.commit_set(&before, account, Vec::new(), vec![tombstone.clone()], invocation.request);
+        let account = self.commit_set(&before, account, Vec::new(), vec![tombstone.clone()], invocation.request);
+        self.cancel_recovery_of_joined(invocation, &account, std::slice::from_ref(&tombstone));
         Ok(Ok(Outcome::Ended(Box::new(tombstone))))
     }
 
@@ -135,6 +136,7 @@ impl Tx<'_> {
             }
         }
         let account = self.commit_set(&before, account, Vec::new(), tombstones.clone(), invocation.request);
+        self.cancel_recovery_of_joined(invocation, &account, &tombstones);
         Ok(Ok(Outcome::EndedOthers { tombstones, set_version: account.set_version, auth_epoch: account.auth_epoch }))
     }
 

@@ -7,7 +7,7 @@ use crate::account::join::Join;
 use crate::account::lifetime;
 use crate::account::permissions::{self, Action};
 use crate::limits::QUARANTINE_MS;
-use crate::model::{Account, Rejection, Role, Session, oversized_field};
+use crate::model::{Account, Rejection, Role, Session, Tombstone, oversized_field};
 use crate::mutant;
 use crate::state_machine::command::{Invocation, Principal};
 use crate::state_machine::outcome::{Outcome, Reply};
@@ -92,6 +92,19 @@ impl Tx<'_> {
         }
         check_policy_limit(&before, None, join.companions_max)?;
         Ok(self.add_joined(invocation, join, &before))
+    }
+
+    /// A device that joined an account without a primary can hold a ready recovery under another key, with which it
+    /// would return as the primary after its sign-out (I50).
+    pub(super) fn cancel_recovery_of_joined(
+        &mut self,
+        invocation: &Invocation,
+        account: &Account,
+        ended: &[Tombstone],
+    ) {
+        if account.awaits_primary && ended.iter().any(|tombstone| tombstone.session.joined) {
+            self.cancel_pending_account_recovery(invocation, account);
+        }
     }
 
     fn add_joined(&mut self, invocation: &Invocation, join: &Join, before: &Account) -> Outcome {

@@ -76,6 +76,21 @@ fn account_begins_without_a_phone_and_gets_one_without_a_wait() {
 }
 
 #[test]
+fn unlinked_device_does_not_return_through_a_recovery_that_it_had_started() {
+    let (mut shard, ..) = Shard::at_version_4();
+    let id = account(2);
+    let thief = shard.joined(&id, 2, 0);
+    let device_key = key(3);
+    let recover = |step| Command::AccountRecovery { account: id.clone(), step };
+    let start = AccountRecoveryStep::Start { device_key, device: Device::default(), end_companions: false, wait_ms: 0 };
+    shard.submit(Principal::Key(device_key), recover(start)).unwrap();
+    shard.by_operator(unlink(&id, thief.id)).unwrap();
+    let complete = AccountRecoveryStep::Complete { device_key, ends: Vec::new() };
+    shard.submit(Principal::Key(device_key), recover(complete)).unwrap();
+    assert!(shard.live(&id).is_empty());
+}
+
+#[test]
 fn user_without_a_phone_joins_after_a_restore() {
     let (mut shard, ..) = Shard::at_version_4();
     let id = account(2);

@@ -26,6 +26,7 @@ use super::callers::Callers;
 use super::counts::{Counts, origin, ticket_origin};
 use super::endings::{Deferred, Endings};
 use super::ticket_reads::{is_remote, local_ticket, read_local};
+use crate::health::OIDC_PLATFORM;
 use crate::health::ticket_log::TicketLog;
 
 const CHECK_INTERVAL_MS: u64 = 1_000;
@@ -307,6 +308,10 @@ fn handoff_origin(
         SessionStatus::Ended(tombstone) => tombstone.session,
         SessionStatus::Unknown | SessionStatus::Stub(_) => return None,
     };
+    // An app's login takes no history, even if the phone offers it after every approval.
+    if session.device.platform == OIDC_PLATFORM {
+        return None;
+    }
     let origin = match session.ticket.and_then(|id| local_ticket(shards, &id)) {
         Some(ticket) => ticket_origin(&ticket.id, &ticket.requester.device, ticket.terms.as_ref()),
         None => {

@@ -19,6 +19,7 @@ use tonic::metadata::MetadataMap;
 
 use super::callers::{Caller, Subject};
 use super::endings::hash;
+use crate::health::OIDC_PLATFORM;
 use crate::health::monitor::Monitor;
 
 /// A call of a session, whose proof has not been verified.
@@ -121,6 +122,9 @@ impl SessionCall {
     }
 }
 
+/// The reasons with which the OpenID Connect provider ends sessions when nothing is wrong.
+const OIDC_ROUTINE_ENDS: [&str; 4] = [":oidc_logout", ":oidc_replaced", ":oidc_abandoned", ":oidc_expired"];
+
 pub(super) fn count_sign_out(monitor: &Monitor, sign_out: &SignOut) {
     let SignOut { account, reason, command, actor, operator, device } = sign_out;
     if device.platform == PROBE_PLATFORM {
@@ -133,8 +137,10 @@ pub(super) fn count_sign_out(monitor: &Monitor, sign_out: &SignOut) {
     let counts = monitor.counts.clone();
     let reason = convert::end_reason_name(*reason);
     counts.count_sign_out(reason);
-    // An expiry was planned, so it loses no user, however many come at once.
-    if reason == convert::SESSION_EXPIRED {
+    // These ends are routine, so they lose no user, however many come at once.
+    let is_app_logout = device.platform == OIDC_PLATFORM
+        && operator.as_ref().is_some_and(|name| OIDC_ROUTINE_ENDS.iter().any(|end| name.ends_with(end)));
+    if reason == convert::SESSION_EXPIRED || is_app_logout {
         return;
     }
     let account = account.clone();

@@ -3,6 +3,7 @@
 use crate::support::{Cluster, FailAt, OPS, REGIONS, assert_advice, refusal_reason};
 use kindred_admission::limits::WRONG_CODES_PER_MINUTE;
 use kindred_client::{Approve, Client, Device, Error, LinkedDevice, Operator};
+use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::code::{Code, MatchNumber};
 use kindred_core::id::{AccountId, PublicKey, ShardId, TicketId};
 use kindred_core::model::{Device as DeviceInfo, Requester};
@@ -429,6 +430,17 @@ async fn code_without_an_account_goes_to_the_first_that_types_it() {
         assert_eq!(refusal_reason(client.approve(&phone, &approval, cluster.request()).await), Reason::StepUpRequired);
         client.approve_with_number(&phone, &approval, companion.number(), cluster.request()).await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn node_calls_no_code_wrong_until_it_has_read_the_cluster_version() {
+    let (cluster, mut phone) = Cluster::with_account("east").await;
+    let code = open_unbound(&cluster, "north").await.code();
+    cluster.groups.set_node_version(ClusterVersion::INITIAL);
+    let answer = cluster.no_retry("west").scan_code(&mut phone, &code, cluster.request()).await;
+    assert_eq!(refusal_reason(answer), Reason::ShardUnavailable);
+    cluster.groups.set_node_version(ClusterVersion::LATEST);
+    try_code(&cluster, &mut phone, &code).await.unwrap();
 }
 
 #[tokio::test]

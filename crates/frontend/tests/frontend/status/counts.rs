@@ -427,3 +427,25 @@ async fn joins_app_logins_and_expiries_lose_no_user() {
     assert_eq!(Vec::from_iter(snapshot.sign_outs), [("SESSION_EXPIRED".to_owned(), 1)]);
     assert_eq!(cluster.client(&[OPS]).pairings(&phone.account).await.unwrap().handoffs, []);
 }
+
+#[tokio::test(start_paused = true)]
+async fn app_login_loses_no_user_through_ignored_history_or_a_logout() {
+    let (cluster, mut phone) = Cluster::with_account("west").await;
+    let client = cluster.client(&["north"]);
+    let app = Requester { device: DeviceInfo { platform: "oidc".into(), ..Default::default() }, ..Default::default() };
+    let device = cluster.device();
+    let qr = Qr::parse(&client.open(&device, &app, cluster.request()).await.unwrap().qr_payload).unwrap();
+    let login = Companion { device, qr }.link(&cluster, &mut phone).await.unwrap().session;
+    let manifest = Manifest { chunks: 2, ..Manifest::default() };
+    let timeouts = Timeouts { first_heartbeat_ms: HANDOFF_TIMEOUT_MS_MIN, stall_ms: 0, total_ms: 60_000 };
+    client.begin_handoff(&phone, &login, &manifest, timeouts, cluster.request()).await.unwrap();
+    pass(&cluster, HANDOFF_TIMEOUT_MS_MIN + 1_000).await;
+    let provider = cluster.client(&[crate::support::APP_LOGOUT]);
+    let logout = kindred_client::Operator { client: &provider, account: &phone.account, request: cluster.request() };
+    logout.unlink(&login, false).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    let snapshot = snapshot(&cluster).await;
+    let counts = steps::totals(&snapshot.groups);
+    assert!(counts.iter().all(|count| count.losses.is_empty()), "{counts:?}");
+    assert_eq!(Vec::from_iter(snapshot.sign_outs), [("ADMIN_REVOKED".to_owned(), 1)]);
+}

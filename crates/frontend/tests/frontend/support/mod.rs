@@ -44,6 +44,8 @@ pub const NODES: [&str; 4] = ["a", "b", "c", "d"];
 pub const OPS: &str = "ops";
 /// The node in the north region as a server that does not know `GetNonce`.
 pub const OLD: &str = "old";
+/// The same services as [`OPS`], called by the OpenID Connect provider for an app's logout.
+pub const APP_LOGOUT: &str = "app-logout";
 pub const RECOVERY_WAIT_MS: u64 = 60_000;
 
 /// A manual clock and deterministic entropy.
@@ -146,9 +148,10 @@ pub async fn serve(net: &dyn Net, address: &'static str, router: Router, calls: 
         if address == OLD && method == "GetNonce" {
             *request.uri_mut() = http::Uri::from_static("/kindred.session.v1.Unknown/Method");
         }
-        if address == OPS {
+        if address == OPS || address == APP_LOGOUT {
+            let name = if address == OPS { "root" } else { "backend:oidc:oidc_logout" };
             // Stands in for the identity from a client certificate.
-            request.extensions_mut().insert(Caller { role: Role::Operator, name: "root".into() });
+            request.extensions_mut().insert(Caller { role: Role::Operator, name: name.into() });
         }
         *calls.lock().entry(method).or_default() += 1;
         router.clone().oneshot(request).map_ok(|response| response.map(axum::body::Body::new))
@@ -206,6 +209,9 @@ impl Cluster {
             let router = Router::without_authz(&services, &env);
             if region == "north" {
                 serve(&*net, OLD, router.clone(), calls.clone()).await;
+            }
+            if is_ops {
+                serve(&*net, APP_LOGOUT, router.clone(), calls.clone()).await;
             }
             servers.insert(region, serve(&*net, region, router, calls.clone()).await);
         }
