@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-const SEEDS: u64 = 200;
+const SEEDS: u64 = 260;
 
 /// Results that show that the random commands get far enough.
 const REQUIRED: &str = "

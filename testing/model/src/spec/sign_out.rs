@@ -40,25 +40,16 @@ impl Account {
                 }
             }
         };
-        self.expel(step, &[(id, reason)]);
+        expel(self, step, &[(id, reason)]);
         self.reply_about_ended(id)
     }
 
     pub(super) fn revoke(&mut self, step: &mut Step<'_>, id: SessionId) -> Reply {
         if let Some((caller, _)) = self.caller_and_target(step, id)? {
             require(matches!(caller, Caller::Operator), Rejection::CallerNotAllowed)?;
-            self.expel(step, &[(id, EndReason::CredentialCompromised)]);
+            expel(self, step, &[(id, EndReason::CredentialCompromised)]);
         }
         self.reply_about_ended(id).or_else(|_| sign_out_lost(step, id, EndReason::CredentialCompromised))
-    }
-
-    /// A joined device must not come back through a recovery that has no wait (I50).
-    fn expel(&mut self, step: &Step<'_>, ends: &[(SessionId, EndReason)]) -> Vec<Tombstone> {
-        let tombstones = self.change_set(step, &step.cause(), None, ends);
-        if self.awaits_primary && tombstones.iter().any(|it| it.session.joined) {
-            self.cancel_recovery(step);
-        }
-        tombstones
     }
 
     /// `None` if the target is not live. A token can act only on its own session (I11).
@@ -87,7 +78,7 @@ impl Account {
             Caller::Device(device) => may_end(device, other, step.now()).is_ok(),
         });
         self.auth_epoch += 1;
-        let tombstones = self.expel(step, &with_reason(&ends, EndReason::LogoutOthers));
+        let tombstones = expel(self, step, &with_reason(&ends, EndReason::LogoutOthers));
         Ok(Outcome::EndedOthers { tombstones, set_version: self.set_version, auth_epoch: self.auth_epoch })
     }
 
@@ -230,4 +221,13 @@ impl Model {
 
 pub(super) fn with_reason(ids: &[SessionId], reason: EndReason) -> Vec<(SessionId, EndReason)> {
     ids.iter().map(|id| (*id, reason)).collect()
+}
+
+/// A joined device must not come back through a recovery that has no wait (I50).
+fn expel(account: &mut Account, step: &Step<'_>, ends: &[(SessionId, EndReason)]) -> Vec<Tombstone> {
+    let tombstones = account.change_set(step, &step.cause(), None, ends);
+    if account.awaits_primary && tombstones.iter().any(|it| it.session.joined) {
+        account.cancel_recovery(step);
+    }
+    tombstones
 }
