@@ -32,7 +32,7 @@ impl App {
 
     /// Asserts that each device sees exactly these devices, which of them joined, and the account's name.
     async fn assert_listed(&self, name: &str, devices: &[(&LinkedDevice, bool)]) {
-        let expected = Vec::from_iter(devices.iter().map(|(it, joined)| (&it.session.as_bytes()[..], *joined)));
+        let expected = Vec::from_iter(devices.iter().map(|(it, joined)| (it.session.as_bytes(), *joined)));
         for (device, _) in devices {
             let listed = self.as_session(device).await.list(device).await.unwrap();
             assert_eq!(Vec::from_iter(listed.sessions.iter().map(|it| (&it.session[..], it.joined))), expected);
