@@ -49,8 +49,11 @@ export function restoreSessions(services: Services, { Session }: Provider): void
   async function loginFor(ctx: KoaContextWithOIDC): Promise<Login | undefined> {
     const { prompt, client_id: clientId, redirect_uri: redirectUri, id_token_hint: hint } = ctx.query;
     const { route } = ctx.oidc;
-    if (route === 'authorization' && prompt === 'none')
-      return recallLogin(services, ctx, String(clientId), redirectUri);
+    if (route === 'authorization' && prompt === 'none') {
+      // A client with a single redirect URI may omit it.
+      const client = services.config.clients.find(({ client_id }) => client_id === clientId);
+      return recallLogin(services, ctx, String(clientId), redirectUri ?? client?.redirect_uris[0]);
+    }
     if (route === 'end_session' && !hint) return (await recallLogins(services, ctx, clientId))[0];
   }
 
