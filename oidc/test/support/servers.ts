@@ -1,23 +1,10 @@
-import { randomInt } from 'node:crypto';
 import { once } from 'node:events';
 import { createServer as createHttpServer, type IncomingMessage, type RequestListener } from 'node:http';
 import { type AddressInfo, connect, createServer, type Server, type Socket } from 'node:net';
 import { text } from 'node:stream/consumers';
 import { onTestFinished } from 'vitest';
 
-const PORTS_PER_WORKER = 600;
-let nextPort = randomInt(PORTS_PER_WORKER);
-
-/** Apart from ephemeral ports and those of other workers and suites, so it stays free while a process restarts. */
-export async function freePort(): Promise<number> {
-  for (;;) {
-    const port = 10_100 + (Number(process.env.VITEST_POOL_ID) % 3) * PORTS_PER_WORKER + (nextPort++ % PORTS_PER_WORKER);
-    const probe = createServer().listen(port, '127.0.0.1');
-    if (!(await once(probe, 'listening').catch(() => false))) continue;
-    await once(probe.close(), 'close');
-    return port;
-  }
-}
+export { freePort } from '../../../sdk/test/support/ports.js';
 
 export async function listen(server: Server): Promise<{ port: number; disconnect(): void }> {
   const sockets = new Set<Socket>();

@@ -2,7 +2,7 @@
 // proxy.
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { expect, onTestFinished } from 'vitest';
+import { expect, onTestFailed, onTestFinished } from 'vitest';
 import { run, temporaryDirectory } from './devices.js';
 import { kindredBin, start } from './process.js';
 import { Proxy, unusedUrl } from './servers.js';
@@ -69,6 +69,7 @@ export class Deployment {
   #start(...args: string[]) {
     const program = start(kindredBin(), args, { cwd: this.directory });
     onTestFinished(() => program.stop('SIGKILL'));
+    onTestFailed(() => console.error(`kindred ${args.join(' ')}\n${program.errors()}`));
     return program;
   }
 

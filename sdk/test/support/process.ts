@@ -20,6 +20,8 @@ export function start(command: string, args: string[], options: SpawnOptions = {
   const lines = createInterface({ input: child.stdout! })[Symbol.asyncIterator]();
   return {
     closed,
+    /** The end of its standard error. */
+    errors: () => errors,
     async nextLine(): Promise<string> {
       const timer = setTimeout(() => child.kill(), DEADLINE_MS);
       const { done, value } = await lines.next().finally(() => clearTimeout(timer));

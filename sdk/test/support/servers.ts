@@ -6,6 +6,7 @@ import { buffer } from 'node:stream/consumers';
 import { type DescMethod, fromBinary, type MessageShape } from '@bufbuild/protobuf';
 import { expect, onTestFinished } from 'vitest';
 import { cluster, nodeFlags } from './devices.js';
+import { freePort } from './ports.js';
 import { kindredBin, start } from './process.js';
 
 export const FRAME_HEADER_BYTES = 5;
@@ -18,10 +19,7 @@ export async function listen(server: Server): Promise<string> {
 }
 
 export async function unusedUrl(): Promise<string> {
-  const probe = createServer();
-  const url = await listen(probe);
-  await new Promise((resolve) => probe.close(resolve));
-  return url;
+  return `http://127.0.0.1:${await freePort()}`;
 }
 
 /** Runs `kindred edge` or `kindred gateway` on a free port until the test ends, and returns its URL. */
