@@ -1,11 +1,11 @@
 // The outage of one region. It takes a fourth node, because with three, all shards lose their quorum together.
 
 import { execFile } from 'node:child_process';
-import { once } from 'node:events';
 import { mkdir, readFile, writeFile } from 'node:fs/promises';
-import { createServer, type AddressInfo } from 'node:net';
 import { dirname, join } from 'node:path';
 import { promisify } from 'node:util';
+import { expect } from 'vitest';
+import { freePort } from '../../../sdk/test/support/ports';
 import { cluster, ctl, kill, start, type Node } from './cluster';
 import { eventually } from './eventually';
 
@@ -14,8 +14,6 @@ export async function failRegion(region: string): Promise<void> {
   const home = cluster.nodes.find((node) => node.region === region);
   const other = cluster.nodes.find((node) => node !== home);
   if (!home || !other) throw new Error(`the cluster has no region ${region}`);
-  const place = (shard: number, voters: Node[]) =>
-    eventually(() => ctl('shard', 'move', String(shard), '--to', voters.map(({ name }) => name).join(',')));
 
   // Otherwise the balancer could give the fourth node a vote in any shard.
   const shards: { shard: number; region: string }[] = (await ctl('shard', 'list')).shards;
@@ -25,11 +23,21 @@ export async function failRegion(region: string): Promise<void> {
   [home, fourth].forEach(kill);
 }
 
+/** The command does not wait for a node that has registered but is not reachable yet. */
+function place(shard: number, voters: Node[]): Promise<void> {
+  const names = voters.map(({ name }) => name).sort();
+  return eventually(async () => {
+    const { shards } = await ctl('shard', 'move', String(shard), '--to', names.join(','));
+    const members: { node: string; votes: boolean }[] = shards[0].members;
+    expect(members.flatMap(({ node, votes }) => (votes ? node : [])).sort()).toEqual(names);
+  });
+}
+
 async function addNodeBeside(sibling: Node): Promise<Node> {
   const name = `${sibling.region}-1`;
   const dir = join(dirname(sibling.dir), name);
   await promisify(execFile)(cluster.binary, ['certificates', '--out', cluster.tls, '--nodes', name]);
-  const address = await freeAddress();
+  const address = `127.0.0.1:${await freePort()}`;
   const config = (await readFile(join(sibling.dir, 'kindred.toml'), 'utf8'))
     .replaceAll(`/${sibling.name}`, `/${name}`)
     .replace(`name = "${sibling.name}"`, `name = "${name}"\naddress = "${address}"`)
@@ -38,12 +46,4 @@ async function addNodeBeside(sibling: Node): Promise<Node> {
   await mkdir(dir);
   await writeFile(join(dir, 'kindred.toml'), config);
   return start({ ...sibling, name, dir });
-}
-
-async function freeAddress(): Promise<string> {
-  const server = createServer().listen(0, '127.0.0.1');
-  await once(server, 'listening');
-  const { port } = server.address() as AddressInfo;
-  await once(server.close(), 'close');
-  return `127.0.0.1:${port}`;
 }

@@ -1,5 +1,7 @@
 //! `kindred ctl shard` and `kindred ctl region`: shard placement, splits and merges.
 
+use std::collections::BTreeSet;
+
 use kindred_cli::connect::RpcContext as _;
 use kindred_cli::output::{self, Exit, Output, table};
 use kindred_cli::records::json_list;
@@ -134,7 +136,11 @@ pub(super) async fn run(client: &Client, command: Command, output: Output) -> an
         Command::Abort { wait_args } => return abort(client, wait_args, output).await,
         Command::Move { shard, to, wait_args, .. } => {
             client.move_shard(shard, &to).await.rpc_context("move")?;
-            (shard, wait_args.wait(client, |topology| remaining_work(topology, |known| known.shard == shard)).await?)
+            let after = wait_args.wait(client, |now| remaining_work(now, |known| known.shard == shard)).await?;
+            if let Some(warning) = unmet_placement(&after, shard) {
+                eprintln!("{warning}");
+            }
+            (shard, after)
         }
         Command::TransferLeader { shard, to } => {
             client.transfer_leader(shard, &to).await.rpc_context("transfer-leader")?;
@@ -235,6 +241,21 @@ fn remaining_work(topology: &GetTopologyReply, is_selected: impl Fn(&ShardStandi
     let others = moving.count();
     let more = if others > 0 { format!("; {others} more shards pending") } else { String::new() };
     Some(format!("shard {}: {change}{more}", first.shard))
+}
+
+/// Warns if the shard has settled without some of the voters that the operator chose.
+fn unmet_placement(topology: &GetTopologyReply, id: u32) -> Option<String> {
+    let shard = topology.shards.iter().find(|known| known.shard == id)?;
+    let voters = members(shard, true);
+    let missing: BTreeSet<_> = shard.placed.iter().map(String::as_str).filter(|node| !voters.contains(node)).collect();
+    let is_settled = remaining_work(topology, |known| known.shard == id).is_none();
+    (is_settled && !missing.is_empty()).then(|| {
+        format!(
+            "warning: shard {id} has no voter on {} yet. A node gets its vote once it is reachable, has disk space and \
+             fits the region's policy; see `kindred ctl status`.",
+            join_names(&missing)
+        )
+    })
 }
 
 fn shard_json(shard: &ShardStanding, tolerance: Tolerance) -> Value {
@@ -385,7 +406,11 @@ mod tests {
         assert!(remaining_work(&topology, |_| true).unwrap().contains("has not seen the change"));
         topology.version = 3;
         assert_eq!(remaining_work(&topology, |_| true), None);
+        assert_eq!(unmet_placement(&topology, 100), None);
+        topology.shards[0].placed = vec!["a".into(), "c".into()];
+        assert!(unmet_placement(&topology, 100).unwrap().contains("no voter on c yet"));
         topology.shards[0].wanted[0] = "c".into();
+        assert_eq!(unmet_placement(&topology, 100), None);
         assert_eq!(remaining_work(&topology, |_| true).unwrap(), "shard 100: changing voters to a, c");
         assert_eq!(remaining_work(&topology, |shard| shard.shard == 1), None);
         topology.shards[0].members[0].lacks_keys = true;
