@@ -46,26 +46,6 @@ async function linkDevices(account: string, devices: (typeof PHONE)[]): Promise<
   await phone.close();
 }
 
-// This one comes first, because it counts the pairings.
-test('the console during a bad rollout', async ({ browser }) => {
-  const plan = join(cluster.nodes[0].dir, 'plan.toml');
-  await writeFile(plan, BAD_PLAN);
-  await ctl('rollout', 'start', plan);
-  let accounts = 0;
-  await eventually(async () => {
-    await linkDevices(`user-${++accounts}`, [BROWSER, { ...BROWSER, name: 'Home laptop' }, DESKTOP_APP]);
-    expect((await ctl('rollout', 'status')).rollouts[0].state).toBe('rolled_back');
-  }, 120_000);
-
-  const page = await newPage(browser, { width: 1100, height: 900 });
-  await page.goto(cluster.console_url);
-  await eventually(async () => {
-    await page.goto(new URL('/health', cluster.console_url).href);
-    expect(await page.getByRole('region', { name: 'Summary' }).innerText()).toMatch(/policy 1.*since/);
-  });
-  await page.screenshot({ path: image('console') });
-});
-
 test('the login element in its default style', async ({ browser }) => {
   const rolldownOptions = { input: file('../../sdk/src/element/index.ts') };
   const bundle = await build({ logLevel: 'error', build: { write: false, rolldownOptions } });
@@ -105,4 +85,24 @@ test('the approval, alone and beside the browser that asks for it', async ({ bro
       img { border-radius: 12px }
     </style>${[code, approval].map((png) => `<img src="data:image/png;base64,${png.toString('base64')}">`).join('')}`);
   await both.locator('body').screenshot({ path: image('demo') });
+});
+
+// Last, because the other pages would show the outage.
+test('the console during a bad rollout', async ({ browser }) => {
+  const plan = join(cluster.nodes[0].dir, 'plan.toml');
+  await writeFile(plan, BAD_PLAN);
+  await ctl('rollout', 'start', plan);
+  let accounts = 0;
+  await eventually(async () => {
+    await linkDevices(`user-${++accounts}`, [BROWSER, { ...BROWSER, name: 'Home laptop' }, DESKTOP_APP]);
+    expect((await ctl('rollout', 'status')).rollouts[0].state).toBe('rolled_back');
+  }, 120_000);
+
+  const page = await newPage(browser, { width: 1100, height: 900 });
+  await page.goto(cluster.console_url);
+  await eventually(async () => {
+    await page.goto(new URL('/health', cluster.console_url).href);
+    expect(await page.getByRole('region', { name: 'Summary' }).innerText()).toMatch(/policy 1.*since/);
+  });
+  await page.screenshot({ path: image('console') });
 });
