@@ -7,6 +7,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         "storage/v1/handoff",
         "storage/v1/ticket_terms",
         "storage/v1/rollouts",
+        "storage/v1/trust",
         "storage/v1/storage",
         "shard/v1/shard",
     ]

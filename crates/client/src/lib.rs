@@ -88,13 +88,12 @@ pub mod watch;
 
 use std::any::Any;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt as _, TryFutureExt as _};
 use kindred_core::env::Env;
 use kindred_wire::app::App;
-use kindred_wire::calls::{RpcChannel, calls};
+use kindred_wire::calls::RpcChannel;
 use kindred_wire::convert::Invalid;
 use kindred_wire::labels::LABELS_METADATA;
 use kindred_wire::net::Net;
@@ -106,7 +105,7 @@ use tonic::metadata::{AsciiMetadataValue, BinaryMetadataValue, MetadataMap};
 use tonic::{Code, Response, Status};
 
 use crate::device::SigningContext;
-use crate::transport::approval_batcher::ApprovalBatcher;
+use crate::transport::nodes::Nodes;
 use crate::transport::retries::RetryBudget;
 
 pub use chain::{ChainError, View};
@@ -228,12 +227,7 @@ impl RetryPolicy {
 /// with the same request id.
 #[derive(Clone)]
 pub struct Client {
-    channels: Vec<RpcChannel>,
-    /// In the order of `channels`.
-    addresses: Arc<[String]>,
-    /// The approval batcher of each node, in the order of `channels`.
-    batchers: Arc<[ApprovalBatcher]>,
-    preferred: Arc<AtomicUsize>,
+    nodes: Arc<Nodes>,
     retry_policy: RetryPolicy,
     call_timeout: Option<Duration>,
     retries: Arc<RetryBudget>,
@@ -253,17 +247,9 @@ pub struct Client {
 impl Client {
     /// Creates a client for the nodes at `addresses` (`host:port`), in order of preference. Connects on first use.
     pub fn connect(net: Arc<dyn Net>, addresses: &[String]) -> Result<Self, Error> {
-        if addresses.is_empty() {
-            return Err(Error::NoAddress);
-        }
-        let channels = addresses.iter().map(|a| calls(net.clone(), a)).collect::<Result<Vec<_>, _>>()?;
-        let batchers = addresses.iter().map(|_| ApprovalBatcher::default()).collect();
         let retries = Arc::new(RetryBudget::new(env::real()));
         Ok(Self {
-            channels,
-            addresses: addresses.into(),
-            batchers,
-            preferred: Arc::default(),
+            nodes: Arc::new(Nodes::new(net, addresses)?),
             retry_policy: RetryPolicy::default(),
             call_timeout: None,
             retries,
@@ -276,6 +262,12 @@ impl Client {
             requests_nonces: true,
             nonces_unsupported_at: Arc::default(),
         })
+    }
+
+    /// Replaces the nodes of this client and its clones. An address that stays keeps its connection, and calls and
+    /// streams in progress continue. After an error, the nodes are unchanged.
+    pub fn set_addresses(&self, addresses: &[String]) -> Result<(), Error> {
+        self.nodes.replace(addresses)
     }
 
     /// Takes backoff jitter from `env` and starts a new retry budget. For deterministic simulations.
@@ -327,19 +319,18 @@ impl Client {
     }
 
     fn channel(&self) -> (usize, RpcChannel) {
-        let node = self.preferred.load(Ordering::Relaxed) % self.channels.len();
-        (node, self.channels[node].clone())
+        let node = self.nodes.preferred();
+        (node, self.nth(node))
     }
 
     /// Returns the channel to the node at index `number`, modulo the number of nodes.
     fn nth(&self, number: usize) -> RpcChannel {
-        self.channels[number % self.channels.len()].clone()
+        self.nodes.get(number).channel.clone()
     }
 
     /// Prefers the node after `failed`, unless another call has already failed over.
     fn fail_over(&self, failed: usize) {
-        let next = (failed + 1) % self.channels.len();
-        let _ = self.preferred.compare_exchange(failed, next, Ordering::Relaxed, Ordering::Relaxed);
+        self.nodes.fail_over(failed);
     }
 
     /// Sends a request, retrying until success, a non-retryable error or the last attempt.
@@ -425,7 +416,7 @@ impl Client {
     /// Returns the delay before the next attempt. It doubles per pass over all nodes and not per attempt, because one
     /// node being down implies nothing about the next.
     fn backoff(&self, status: &Status, attempt: u32) -> Duration {
-        let rounds = attempt.saturating_sub(1) as usize / self.channels.len();
+        let rounds = attempt.saturating_sub(1) as usize / self.nodes.count();
         let doubled = self.retry_policy.pause.saturating_mul(1 << rounds.min(10));
         self.retries.jitter(retry_after(status).unwrap_or(doubled).min(self.retry_policy.pause_max))
     }

@@ -230,6 +230,18 @@ pub const POLICIES_MAX: usize = 64;
 pub const PLACED_MAX: usize = 256;
 /// Longest value of a shared setting that an operator changes.
 pub const SETTING_BYTES_MAX: usize = 128;
+/// Most admitted machines.
+pub const MACHINES_MAX: usize = NODES_MAX;
+/// Largest CA certificate of a machine, in DER.
+pub const MACHINE_CERTIFICATE_BYTES_MAX: usize = 2 * 1024;
+/// Most removed machines whose keys stay on the list of refused certificates.
+pub const REMOVED_MACHINES_MAX: usize = 256;
+/// Most certificate names and keys that operators can refuse.
+pub const REFUSED_CERTIFICATES_MAX: usize = 256;
+/// Longest name by which a certificate can be refused.
+pub const CERTIFICATE_ID_BYTES_MAX: usize = 512;
+/// Longest note on a refused certificate.
+pub const REFUSAL_NOTE_BYTES_MAX: usize = 128;
 
 /// Counter range of one incarnation ([`crate::disaster_recovery::incarnation`]), for log indexes and account versions.
 /// It lasts 34 years at 1,000 entries per second.

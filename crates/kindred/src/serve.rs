@@ -1,6 +1,7 @@
 //! `kindred serve`: runs one node.
 
 mod backend;
+mod hosts_file;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -206,11 +207,12 @@ struct Transport {
 impl Transport {
     fn new(config: &Config) -> anyhow::Result<Self> {
         let section = config.tls.as_ref().context("missing [tls] section")?;
+        let tcp = hosts_file::tcp(config.listen.hosts_file.clone());
         if section.mode == Mode::Plaintext {
             let plaintext = Some(Plaintext { gateway: section.granted_role()? });
-            return Ok(Self { net: Arc::new(Tcp), tls: None, plaintext });
+            return Ok(Self { net: tcp, tls: None, plaintext });
         }
-        let tls = Tls::node(Arc::new(Tcp), section.files()?, section.role_mapping()?, &config.node.name);
+        let tls = Tls::node(tcp, section.files()?, section.role_mapping()?, &config.node.name);
         let tls = Arc::new(tls.context("tls")?);
         Ok(Self { net: tls.clone(), tls: Some(tls), plaintext: None })
     }

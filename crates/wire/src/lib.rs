@@ -20,6 +20,7 @@ pub mod calls;
 pub mod coalesce;
 pub mod codec;
 pub mod convert;
+mod cutoff;
 pub mod expected;
 pub mod gateways;
 pub mod labels;

@@ -1,5 +1,6 @@
 //! The network interface. All socket access goes through [`Net`], so that simulations can replace it.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::fs::File;
 use std::io;
@@ -10,6 +11,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use http::{Request, Response};
+use kindred_core::cluster::trust::CertificateId;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, timeout};
 use tonic::body::Body;
@@ -19,7 +21,9 @@ use tower::util::BoxCloneSyncService;
 use crate::accept::ACCEPT_BACKOFF;
 use crate::caller::Caller;
 use crate::coalesce::Coalesced;
+use crate::cutoff::Cutoff;
 use crate::shards::BoxFuture;
+use crate::tls::ConnectionCertificates;
 
 /// Idle time before an HTTP/2 keepalive ping. Without pings, a watch on a machine that lost power would hang.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
@@ -50,12 +54,13 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Io for T {}
 pub struct Stream {
     io: Box<dyn Io>,
     caller: Option<Caller>,
+    certificates: Option<Arc<ConnectionCertificates>>,
 }
 
 impl Stream {
     /// Wraps a connected stream whose peer is not authenticated.
     pub fn new(io: impl Io) -> Self {
-        Self { io: Box::new(io), caller: None }
+        Self { io: Box::new(io), caller: None, certificates: None }
     }
 
     /// Attaches the identity from the peer's certificate.
@@ -67,6 +72,21 @@ impl Stream {
     /// The peer, if it is authenticated.
     pub fn caller(&self) -> Option<&Caller> {
         self.caller.as_ref()
+    }
+
+    pub(crate) fn with_certificates(self, certificates: Arc<ConnectionCertificates>) -> Self {
+        Self { certificates: Some(certificates), ..self }
+    }
+
+    /// The certificates of both ends, if the stream uses mutual TLS.
+    pub fn certificates(&self) -> Option<&Arc<ConnectionCertificates>> {
+        self.certificates.as_ref()
+    }
+
+    /// Closes the stream once `cause` completes. Reads and writes then fail with its text.
+    #[must_use]
+    pub fn close_when(self, cause: BoxFuture<'static, String>) -> Self {
+        Self { io: Box::new(Cutoff::Open { io: self.io, cause }), ..self }
     }
 }
 
@@ -146,6 +166,11 @@ pub trait Net: Send + Sync + 'static {
     /// When this process's certificate expires; `None` if it has none.
     fn certificate_expiry(&self) -> Option<crate::tls::Expiry> {
         None
+    }
+    /// Replaces the certificates that this process refuses, and closes the connections that depend on one. It does
+    /// nothing on a network without certificates.
+    fn set_refused(&self, ids: BTreeSet<CertificateId>) {
+        let _ = ids;
     }
     /// Binds to `address`.
     fn listen(&self, address: String) -> BoxFuture<'static, io::Result<Box<dyn Listener>>>;

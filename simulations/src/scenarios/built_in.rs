@@ -85,6 +85,7 @@ built_in! {
     "sparse",
     "stale-list",
     "stampede",
+    "trust",
     "two-gateways",
     "unheard-of-apps",
     "unscanned-tickets",

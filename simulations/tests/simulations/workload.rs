@@ -148,6 +148,11 @@ fn webhooks_announce_a_fault_and_its_end() {
 }
 
 #[test]
+fn removed_machines_stay_refused() {
+    assert_reaches(&assert_passes("trust", 1, &[]), &["machine_replaced"]);
+}
+
+#[test]
 fn replicas_move_without_a_violation() {
     let scripted = assert_passes("moving-replicas", 2, &[]);
     assert_reaches(&scripted, &["replica_moved", "replica_deleted", "dead_node_replaced"]);

@@ -72,6 +72,7 @@ impl Topology {
             operations: next_address(client_host),
             web: next_address(client_host),
             backend: config::OFF.into(),
+            hosts_file: None,
         };
         Ok(hosts.into_iter().map(listen).collect())
     }

@@ -166,6 +166,10 @@ pub struct Listen {
     /// The address of the private API for your app's backend, or `off`. It requires `backend.keys`. Port 7404 is the
     /// convention.
     pub backend: String,
+    /// The path of a file with up to 16 IP addresses, one per line. `listen.gateway` and `listen.node` also listen on
+    /// these, each with its own port. The node rereads the file every second, so it can start on loopback and open to
+    /// other machines without a restart. A missing file counts as empty.
+    pub hosts_file: Option<PathBuf>,
 }
 
 impl Default for Listen {
@@ -176,6 +180,7 @@ impl Default for Listen {
             operations: "127.0.0.1:7402".into(),
             web: OFF.into(),
             backend: OFF.into(),
+            hosts_file: None,
         }
     }
 }

@@ -79,7 +79,7 @@ impl Config {
             )));
         }
         let is_other_host = match (own.ip, listen.ip) {
-            _ if listen.is_wildcard() => false,
+            _ if listen.is_wildcard() || self.listen.hosts_file.is_some() => false,
             (Some(own), Some(listen)) => own != listen,
             _ => listen.is_local_only(),
         };

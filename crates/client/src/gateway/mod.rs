@@ -410,7 +410,7 @@ async fn follow_revocations(
     let mut feed = Feed::follow(&client, after);
     feed.is_uncounted = mode == Mode::ReplayOnly;
     feed.details = pauses.is_some().then(FeedDetails::default);
-    let mut rules = pauses.map(|pauses| StrictRules::new(pauses, client.channels.len()));
+    let mut rules = pauses.map(|pauses| StrictRules::new(pauses, client.nodes.count()));
     let mut replay = RevocationReplay::default();
     loop {
         let mut event = tokio::select! {

@@ -279,8 +279,8 @@ impl Feed {
     }
 
     /// The address of the node that gave [`Self::last_error`].
-    pub(crate) fn failed_address(&self) -> &str {
-        &self.client.addresses[self.node.saturating_sub(1) % self.client.addresses.len()]
+    pub(crate) fn failed_address(&self) -> String {
+        self.client.nodes.get(self.node.saturating_sub(1)).address.clone()
     }
 
     #[doc(hidden)]
@@ -446,7 +446,7 @@ impl Feed {
         self.node += 1;
         // Back off fully only once per pass over the nodes, so that the first node to recover is found within one
         // backoff.
-        let is_round_over = (failures as usize).is_multiple_of(self.client.channels.len());
+        let is_round_over = (failures as usize).is_multiple_of(self.client.nodes.count());
         self.resumes_at = Instant::now() + self.client.backoff(&status, if is_round_over { failures } else { 1 });
         self.last_error = Some(status);
     }

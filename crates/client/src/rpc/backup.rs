@@ -64,7 +64,7 @@ impl Client {
 
     fn with_few_attempts(&self) -> Self {
         let mut client = self.clone();
-        let attempts = u32::try_from(self.channels.len() + 2).unwrap_or(u32::MAX);
+        let attempts = u32::try_from(self.nodes.count() + 2).unwrap_or(u32::MAX);
         client.retry_policy.attempts = attempts.min(self.retry_policy.attempts);
         client
     }

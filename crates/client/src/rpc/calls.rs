@@ -193,7 +193,12 @@ impl Client {
         &self,
         message: pairing::ApproveTicketRequest,
     ) -> Result<tonic::Response<pairing::ApproveTicketReply>, Error> {
-        self.call_with_retries(|at, channel| self.batchers[at].approve(channel, message.clone())).await
+        self.call_with_retries(|at, channel| {
+            let node = self.nodes.get(at);
+            let message = message.clone();
+            async move { node.batcher.approve(channel, message).await }
+        })
+        .await
     }
 
     /// Approves a scanned ticket. Concurrent approvals share one stream, even across accounts.

@@ -17,3 +17,4 @@ mod nonces;
 pub(crate) mod operator;
 mod reconcile;
 mod status;
+mod trust;

@@ -11,4 +11,5 @@ pub mod registry;
 pub mod settings;
 pub mod shard_map;
 pub mod slots;
+pub mod trust;
 pub mod version;

@@ -67,6 +67,8 @@ impl ClusterVersion {
     pub const ACCOUNT_NAMES: Self = Self(4);
     /// Adds typed codes that name no account.
     pub const UNBOUND_CODES: Self = Self(4);
+    /// Stores the admitted machines and the refused certificates.
+    pub const TRUST: Self = Self(4);
     /// The highest version that this build supports.
     pub const LATEST: Self = Self(4);
 }

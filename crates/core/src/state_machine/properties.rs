@@ -396,6 +396,8 @@ fn of_registry(step: &RegistryStep) -> Properties<'static> {
             row(Shard, Idempotent, A::Bookkeeping, Signer::None, V::PARTIAL_PLACEMENT, Urgent, BASE),
         RegistryStep::ReplicaPolicy { .. } =>
             row(Shard, Idempotent, A::PlaceNodes, Signer::None, V::PARTIAL_PLACEMENT, Urgent, BASE),
+        RegistryStep::Trust(_) =>
+            row(Shard, Idempotent, A::PlaceNodes, Signer::None, V::TRUST, Urgent, BASE),
         RegistryStep::Linking(step) => match step {
             LinkingStep::Advance { .. } | LinkingStep::Abort { .. } =>
                 row(Shard, Idempotent, A::Bookkeeping, Signer::None, V::LINKING_POLICY, Urgent, BASE),

@@ -11,6 +11,7 @@ mod region_keys;
 mod slot_migration;
 mod sweep;
 mod topology;
+pub(crate) mod trust;
 mod upgrade;
 
 use std::sync::Arc;

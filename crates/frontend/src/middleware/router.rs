@@ -16,6 +16,7 @@ use kindred_wire::caller::{Caller, Role};
 use kindred_wire::methods::{self, METHODS, Method};
 use kindred_wire::net::BoxError;
 use kindred_wire::shards::BoxFuture;
+use kindred_wire::tls::ConnectionCertificates;
 use kindred_wire::trace::{self, Carrier, Span};
 use tonic::Status;
 use tonic::body::Body;
@@ -86,11 +87,13 @@ impl Services {
     }
 }
 
-/// What a listener knows about a connection. Handlers find both values in the request's extensions.
+/// What a listener knows about a connection. Handlers find these values in the request's extensions.
 #[derive(Clone)]
 pub struct Connection {
     pub caller: Caller,
     pub load: Option<ConnectionLoad>,
+    /// Set only for operators, because no other call needs it.
+    pub certificates: Option<Arc<ConnectionCertificates>>,
 }
 
 /// Routes calls to [`Services`]. Only the methods in [`METHODS`] can be reached. Clones are cheap handles.
@@ -187,10 +190,13 @@ impl Table {
         let index = index.ok_or_else(unknown_method)?;
         let route = &self.routes[index];
         let service = route.service.as_ref().ok_or_else(unknown_method)?;
-        if let Some(Connection { caller, load }) = connection.filter(|_| route.has_extensions) {
+        if let Some(Connection { caller, load, certificates }) = connection.filter(|_| route.has_extensions) {
             request.extensions_mut().insert(caller.clone());
             if let Some(load) = load {
                 request.extensions_mut().insert(load.clone());
+            }
+            if let Some(certificates) = certificates {
+                request.extensions_mut().insert(certificates.clone());
             }
         }
         Ok(Started {
@@ -239,7 +245,11 @@ where
     }
 
     fn call(&mut self, mut request: Request<B>) -> Reply {
-        let connection = request.extensions_mut().remove::<Caller>().map(|caller| Connection { caller, load: None });
+        let connection = request.extensions_mut().remove::<Caller>().map(|caller| Connection {
+            caller,
+            load: None,
+            certificates: None,
+        });
         let response = self.serve(request.map(Body::new), connection.as_ref());
         Box::pin(async move { Ok(response.await.map(Body::new)) })
     }

@@ -4,6 +4,7 @@ pub(crate) mod account;
 mod account_list;
 mod account_migration;
 mod backup;
+mod certificate;
 mod console;
 mod export;
 pub(crate) mod file;
@@ -130,6 +131,9 @@ enum Command {
     /// List, rotate or retire the regions' token and ticket keys.
     #[command(subcommand)]
     Keys(keys::Command),
+    /// Refuse a lost or stolen certificate, allow it again, or list the refused ones.
+    #[command(subcommand)]
+    Certificate(certificate::Command),
     /// List, drain, decommission or scale nodes.
     #[command(subcommand)]
     Node(nodes::Command),
@@ -182,6 +186,7 @@ async fn dispatch(args: Args) -> anyhow::Result<()> {
         Command::Incident(command) => incident::run(&client, command, args.output).await,
         Command::Webhook(command) => webhook::run(&client, command, args.output).await,
         Command::Keys(command) => keys::run(&client, command, args.output).await,
+        Command::Certificate(command) => certificate::run(&client, command, args.output).await,
         Command::Node(command) => nodes::run(&args.nodes, &client, command, args.output).await,
         Command::Shard(command) => shards::run(&client, command, args.output).await,
         Command::Region(command) => shards::run_region(&client, command, args.output).await,

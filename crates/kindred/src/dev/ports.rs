@@ -76,6 +76,7 @@ impl Ports {
                 operations: choose("--operations-port", args.operations_port, 2, stored.map(|l| &l.operations))?,
                 web: choose("--web-port", args.web_port, WEB_OFFSET, stored.map(|listen| &listen.web))?,
                 backend: OFF.into(),
+                hosts_file: None,
             };
             ports.addresses.push(listen);
         }

@@ -120,7 +120,7 @@ impl GrpcServer {
         let server = self.clone();
         DirectServer::new(tower::service_fn(move |request: Request<Body>| {
             let role = request.extensions().get().copied().unwrap_or(default_role);
-            let peer = Connection { caller: Caller::anonymous(role), load: None };
+            let peer = Connection { caller: Caller::anonymous(role), load: None, certificates: None };
             server.call(request, &peer, &AtomicBool::new(false)).map_ok(|response| response.map(Body::new))
         }))
     }
@@ -185,7 +185,9 @@ impl GrpcServer {
             .initial_connection_window_size(16 << 20)
             .keep_alive_interval(limits.keepalive_interval)
             .keep_alive_timeout(limits.keepalive_timeout);
-        let peer = Connection { caller, load: Some(ConnectionLoad::new(limits.streams_per_connection_max)) };
+        let certificates = stream.certificates().filter(|_| caller.role == Role::Operator).cloned();
+        let load = Some(ConnectionLoad::new(limits.streams_per_connection_max));
+        let peer = Connection { caller, load, certificates };
         // Decryption and framing are much of a refusal's cost, so the connection itself has low priority until its
         // first urgent call.
         let has_urgent_calls = Arc::new(AtomicBool::new(false));

@@ -53,13 +53,14 @@ impl RegistryCache {
         metadata.has_recent_leader_contact()
     }
 
-    /// Adopts a newer registry and updates the peer connections.
+    /// Adopts a newer registry, and updates the refused certificates and the peer connections.
     pub(crate) fn adopt(&self, registry: Registry) {
         let mut current = self.current.write();
         // A rebuilt replica starts with an older version.
         if registry.version <= current.version {
             return;
         }
+        self.peers.net().set_refused(registry.trust.refused_ids());
         for (name, record) in &registry.nodes {
             if record.state == NodeState::Gone {
                 self.peers.remove(name);

@@ -55,7 +55,7 @@ pub(super) async fn assemble(options: Options) -> Result<Arc<Replicas>, Error> {
     let lifecycle = lifecycle(&options, &base, &host, &routing, raft_config);
     if !base.identity.incarnations().is_fenced() {
         lifecycle.open_all_stored().await?;
-        // Without the assignments, the node would create a replica of every shard.
+        // Without the registry, the node would create a replica of every shard, and accept refused certificates.
         host.registry.load_local();
     }
     let registration = Arc::new(Registration {

@@ -153,6 +153,7 @@ fn commands() -> Vec<Command> {
         crate::access::commands(),
         crate::incidents::commands(),
         crate::logins::commands(),
+        crate::trust::commands(),
         version_4_imports(),
         steps,
     ]

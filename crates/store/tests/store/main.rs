@@ -39,3 +39,4 @@ mod state;
 mod support;
 mod suspensions;
 mod ticket_terms;
+mod trust;

@@ -6,5 +6,6 @@ mod coalesce;
 mod encoding;
 mod fuzz;
 mod methods;
+mod refusals;
 mod support;
 mod tls;

@@ -12,6 +12,7 @@ mod overload;
 mod refused_approvals;
 mod retry_storm;
 mod strangers;
+mod trust;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,6 +51,8 @@ pub enum Drill {
     Overload,
     /// Approvals fail until a webhook announces the fault. It needs `events` and the latest cluster version.
     RefusedApprovals,
+    /// An operator admits, replaces and removes machines, and refuses certificates.
+    Trust,
     /// At the end of the run, an older disk is restored, a handoff loses its quorum or a migration its destination.
     LoneFault,
     /// At the end of the run, a disaster recovery loses the latest writes.
@@ -75,6 +78,7 @@ impl Drill {
             Self::PolicyChanges => operator::MILESTONES.to_vec(),
             Self::Budgets => budgets::MILESTONES.to_vec(),
             Self::RefusedApprovals => refused_approvals::MILESTONES.to_vec(),
+            Self::Trust => trust::MILESTONES.to_vec(),
             Self::Overload => overload::MILESTONES.to_vec(),
             Self::LoneFault | Self::LostWrites => Vec::new(),
         }
@@ -94,6 +98,7 @@ async fn play(clients: &Arc<Clients>, spec: &WorkloadSpec, drill: Drill) {
             Drill::PolicyChanges => Box::pin(operator::run(clients, spec)).await,
             Drill::Budgets => Box::pin(budgets::run(clients, spec)).await,
             Drill::RefusedApprovals => Box::pin(refused_approvals::run(clients)).await,
+            Drill::Trust => Box::pin(trust::run(clients, spec)).await,
             Drill::Overload => Box::pin(overload::run(clients, spec)).await,
             Drill::LoneFault | Drill::LostWrites => Ok(()),
         }
@@ -121,7 +126,12 @@ pub async fn check_recovery(clients: &Arc<Clients>, spec: &WorkloadSpec) {
             Drill::RetryStorm => Box::pin(retry_storm::check_recovery(clients)).await,
             Drill::BadPolicy => Box::pin(bad_policy::check_recovery(clients)).await,
             Drill::RefusedApprovals => Box::pin(refused_approvals::check_recovery(clients)).await,
-            Drill::PolicyChanges | Drill::Budgets | Drill::Overload | Drill::LoneFault | Drill::LostWrites => Ok(()),
+            Drill::PolicyChanges
+            | Drill::Budgets
+            | Drill::Overload
+            | Drill::Trust
+            | Drill::LoneFault
+            | Drill::LostWrites => Ok(()),
         };
         result.unwrap_or_else(|problem| fail(clients, problem));
     }

@@ -49,7 +49,8 @@ commands! {
     }
     RegionKeys(step in Command::RegionKeys(step)): KeyStep { Publish Advance Rotate Retire }
     Registry(step in Command::Registry(step)): RegistryStep {
-        Announce SetState FinishDecommission Policy Place Finalize SetSetting Assign ReplicaPolicy PinLeader; Linking
+        Announce SetState FinishDecommission Policy Place Finalize SetSetting Assign ReplicaPolicy PinLeader
+        Trust; Linking
     }
     Repair(step in Command::Repair(step)): Repair { Record Revoke Publish Readmit RequireRenewal }
     Transfer(step in Command::Transfer(step)): SlotMigrationStep { Decide Learn Freeze Stage Fence Clear Finish Abort }

@@ -1,4 +1,5 @@
 mod issuers;
 mod operators;
+mod refusals;
 mod secrets;
 mod tls;

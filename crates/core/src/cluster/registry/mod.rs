@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 
 use crate::cluster::assignment::{Assignment, AssignmentChanges, ReplicaPolicy};
 use crate::cluster::settings::{self, Settings};
+use crate::cluster::trust::{Trust, TrustStep};
 use crate::cluster::version::ClusterVersion;
 use crate::id::{RegionIndex, ShardId};
 use crate::limits::{
@@ -185,6 +186,8 @@ pub enum RegistryStep {
         shard: ShardId,
         node: String,
     },
+    /// Changes the admitted machines or the refused certificates.
+    Trust(TrustStep),
 }
 
 /// The cluster's nodes and cluster-wide settings, stored as one record in the metadata shard.
@@ -207,6 +210,8 @@ pub struct Registry {
     pub assignments: BTreeMap<ShardId, Assignment>,
     /// The replica policies that differ from the default, by region.
     pub replica_policies: BTreeMap<RegionIndex, ReplicaPolicy>,
+    /// Empty before [`ClusterVersion::TRUST`].
+    pub trust: Trust,
 }
 
 impl Registry {
@@ -275,6 +280,9 @@ impl Registry {
             // The proposer gets the details by applying the step to its own copy.
             RegistryStep::Linking(step) => {
                 next.linking = self.linking.after(step, context).map_err(|_| Rejection::InvalidRequest("command"))?;
+            }
+            RegistryStep::Trust(step) => {
+                next.trust.apply(step, context).map_err(|_| Rejection::InvalidRequest("command"))?;
             }
         }
         if next != *self {

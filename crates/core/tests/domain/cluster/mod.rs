@@ -5,3 +5,4 @@ mod directory;
 mod region_keys;
 mod registry;
 mod shard_map;
+mod trust;

@@ -408,6 +408,38 @@ impl Action for admin::SetReplicaPolicyRequest {
     }
 }
 
+impl Action for admin::AdmitMachineRequest {
+    type Reply = admin::AdmitMachineReply;
+
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject::node(&self.name).with(format!("address={}", self.address)))
+    }
+}
+
+impl Action for admin::RemoveMachineRequest {
+    type Reply = admin::RemoveMachineReply;
+
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject::node(&self.name))
+    }
+}
+
+impl Action for admin::RefuseCertificateRequest {
+    type Reply = admin::RefuseCertificateReply;
+
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject::default().with(format!("id={}", self.id)))
+    }
+}
+
+impl Action for admin::AllowCertificateRequest {
+    type Reply = admin::AllowCertificateReply;
+
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject::default().with(format!("id={}", self.id)))
+    }
+}
+
 impl Action for admin::AbortSlotTransferRequest {
     type Reply = admin::AbortSlotTransferReply;
 

@@ -146,6 +146,7 @@ impl Fixture {
             }
             "kindred.admin.v1.Backups" => Vec::new(),
             "kindred.admin.v1.Linking" => super::linking::request(self, name, case),
+            "kindred.admin.v1.Trust" => super::trust::request(name, case),
             "kindred.edge.v1.Keys" => edge::v1::GetKeysRequest { version: 1 }.encode_to_vec(),
             "kindred.edge.v1.Revocations" => revocations::request(name, case),
             "kindred.edge.v1.Watches" => super::watches::request(self, case),

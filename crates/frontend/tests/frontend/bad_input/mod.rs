@@ -21,6 +21,7 @@ mod revocations;
 mod session;
 mod status;
 mod table;
+mod trust;
 mod watches;
 
 use std::collections::BTreeSet;

@@ -453,6 +453,27 @@ pub const TABLE: &[Row] = &[
             (C::UnknownRegion, Field("region")),
         ],
     },
+    Row { method: "kindred.admin.v1.Trust/GetTrust", shared: &[OPERATOR, CLUSTER_WIDE, FIELDLESS], own: &[] },
+    Row {
+        method: "kindred.admin.v1.Trust/AdmitMachine",
+        shared: &[OPERATOR, CLUSTER_WIDE],
+        own: &[(C::Empty, Field("name")), (C::Oversized, Field("address")), (C::WrongLength, Field("certificate"))],
+    },
+    Row {
+        method: "kindred.admin.v1.Trust/RemoveMachine",
+        shared: &[OPERATOR, CLUSTER_WIDE],
+        own: &[(C::Empty, Field("name")), (C::Oversized, Field("name")), (C::WrongLength, Field("certificate"))],
+    },
+    Row {
+        method: "kindred.admin.v1.Trust/RefuseCertificate",
+        shared: &[OPERATOR, CLUSTER_WIDE],
+        own: &[(C::Empty, Field("id")), (C::Oversized, Field("note")), (C::WrongLength, Field("id"))],
+    },
+    Row {
+        method: "kindred.admin.v1.Trust/AllowCertificate",
+        shared: &[OPERATOR, CLUSTER_WIDE],
+        own: &[(C::Empty, Field("id")), (C::Oversized, Field("id")), (C::WrongLength, Field("id"))],
+    },
     Row {
         method: "kindred.admin.v1.Backups/ConfirmBackup",
         shared: &[OPERATOR, CLUSTER_WIDE, FIELDLESS],

@@ -65,6 +65,11 @@ impl PeerPool {
         connections.insert(name.to_owned(), (connection, task));
     }
 
+    /// The network of these connections, which the node's listeners share.
+    pub(crate) fn net(&self) -> &dyn Net {
+        self.net.as_ref()
+    }
+
     pub fn remove(&self, name: &str) {
         self.reports.direct_addresses.forget(name);
         let removed = self.connections.write().remove(name);

@@ -6,3 +6,4 @@ mod region_keys;
 mod registry;
 mod rollouts;
 mod slot_migration;
+mod trust;

@@ -7,6 +7,7 @@ use kindred_core::cluster::registry::{
     DesiredState, Node, NodeRecord, NodeState, Policy, Registry, RegistryStep, Site, Survival,
 };
 use kindred_core::cluster::settings::Settings;
+use kindred_core::cluster::trust::Trust;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::{RegionIndex, ShardId};
 use kindred_core::linking::Linking;
@@ -27,6 +28,7 @@ oneof_codec! {
         Assign { version, changes } = AssignmentChanges,
         ReplicaPolicy { region, policy: ReplicaPolicy { learners, is_confined } } = ReplicaPolicy,
         PinLeader { shard, node } = PinnedLeader,
+        Trust(step),
     }
 }
 
@@ -83,7 +85,7 @@ impl Codec<Vec<pb::RegisteredNode>> for BTreeMap<String, NodeRecord> {
     }
 }
 
-// The format and the linking state are absent while they are those of cluster version 1.
+// The format, the linking state and the trust state are absent while they are those of cluster version 1.
 impl Codec<pb::Registry> for Registry {
     fn to_proto(&self) -> pb::Registry {
         let Self {
@@ -96,12 +98,22 @@ impl Codec<pb::Registry> for Registry {
             linking,
             assignments,
             replica_policies,
+            trust,
         } = self;
         let Settings(settings) = settings;
         let format =
             (*cluster_version > ClusterVersion::INITIAL).then(|| to_message!(ClusterFormat, cluster_version, settings));
         let linking = (*linking != Linking::default()).then(|| linking.to_proto());
-        to_message!(Registry { format, linking }, version, nodes, policies, placed, assignments, replica_policies)
+        let trust = (*trust != Trust::default()).then(|| trust.to_proto());
+        to_message!(
+            Registry { format, linking, trust },
+            version,
+            nodes,
+            policies,
+            placed,
+            assignments,
+            replica_policies
+        )
     }
 
     fn from_proto(registry: pb::Registry, what: &'static str) -> Decoded<Self> {
@@ -116,6 +128,7 @@ impl Codec<pb::Registry> for Registry {
             placed: Codec::from_proto(registry.placed, what)?,
             assignments: Codec::from_proto(registry.assignments, what)?,
             replica_policies: Codec::from_proto(registry.replica_policies, what)?,
+            trust: Option::from_proto(registry.trust, what)?.unwrap_or_default(),
         })
     }
 }
