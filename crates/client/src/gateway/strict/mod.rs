@@ -68,7 +68,7 @@ impl StrictRules {
             return event.filter(|event| !matches!(event, FeedEvent::Alive { .. }));
         }
         match &event {
-            None => self.on_failure(feed.failed_address(), feed.last_error()?, state),
+            None => self.on_failure(&feed.failed_address(), feed.last_error()?, state),
             Some(FeedEvent::Snapshot { .. }) => self.last_snapshot_ms = Some(now_ms),
             Some(FeedEvent::Alive { .. }) => {
                 if std::mem::take(&mut self.failures) > self.nodes {
