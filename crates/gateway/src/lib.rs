@@ -148,6 +148,11 @@ impl PublicGateway {
         }
     }
 
+    /// Replaces the nodes that get new calls. An address that stays keeps its connections.
+    pub fn set_addresses(&self, addresses: &[String]) -> Result<(), Error> {
+        self.0.cluster.set_addresses(addresses)
+    }
+
     /// Whether some node can usefully answer, even if a shard has no quorum.
     pub fn can_answer(&self) -> bool {
         self.0.cluster.can_answer()

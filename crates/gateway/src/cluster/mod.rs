@@ -26,6 +26,7 @@ use kindred_wire::status::{self, Failure, SCOPE, WHY};
 use kindred_wire::tls::Expiry;
 use kindred_wire::trace::{self, Span};
 use parking_lot::Mutex;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
@@ -56,7 +57,9 @@ pub(crate) type Replies = BoxStream<'static, Result<Bytes, Status>>;
 
 pub(crate) struct Cluster {
     net: Arc<dyn Net>,
-    nodes: Vec<Node>,
+    /// In order of preference.
+    nodes: watch::Sender<Vec<Arc<Node>>>,
+    node_connections_max: usize,
     call_timeout: Duration,
 }
 
@@ -77,24 +80,27 @@ struct Node {
 
 impl Cluster {
     pub(crate) fn new(net: Arc<dyn Net>, addresses: &[String], config: &Config) -> Result<Self, Error> {
-        // A node that multiplexes leaves the pool for watches nearly empty, so its streams use that share.
-        let quarter = config.node_connections_max / 4;
-        let node = |address: &String| {
-            channel(net.clone(), address).map_err(|_| Error::Address(address.clone()))?;
-            Ok(Node {
-                address: address.clone(),
-                is_serving: Mutex::new(None),
-                is_degraded: AtomicBool::new(false),
-                urgent_connections: Pool::new(&net, address, quarter),
-                other_connections: Pool::new(&net, address, quarter),
-                watch_connections: Pool::new(&net, address, 2 * quarter),
-                has_refused_watch: AtomicBool::new(false),
-                watches: Multiplexer::new(net.clone(), address.clone(), (2 * quarter).max(2)),
-            })
+        let cluster = Self {
+            net,
+            nodes: watch::Sender::default(),
+            node_connections_max: config.node_connections_max,
+            call_timeout: config.cluster_timeout.unwrap_or(Duration::MAX),
         };
-        let nodes = addresses.iter().map(node).collect::<Result<Vec<_>, Error>>()?;
-        let call_timeout = config.cluster_timeout.unwrap_or(Duration::MAX);
-        if nodes.is_empty() { Err(Error::NoAddress) } else { Ok(Self { net, nodes, call_timeout }) }
+        cluster.set_addresses(addresses)?;
+        Ok(cluster)
+    }
+
+    pub(crate) fn set_addresses(&self, addresses: &[String]) -> Result<(), Error> {
+        if addresses.is_empty() {
+            return Err(Error::NoAddress);
+        }
+        let before = self.nodes.borrow().clone();
+        let node = |address: &String| match before.iter().find(|node| node.address == *address) {
+            Some(known) => Ok(known.clone()),
+            None => Node::new(&self.net, address, self.node_connections_max).map(Arc::new),
+        };
+        self.nodes.send_replace(addresses.iter().map(node).collect::<Result<_, _>>()?);
+        Ok(())
     }
 
     /// Calls the first serving node, and others if necessary. Every error has a [`Reason`]. Of the node's metadata,
@@ -105,7 +111,7 @@ impl Cluster {
         message: Bytes,
         metadata: MetadataMap,
     ) -> Result<Response<Replies>, Status> {
-        self.with_failover(method, |node| node.call(method, &message, &metadata)).await
+        self.with_failover(&self.best_first(), method, |node| node.call(method, &message, &metadata)).await
     }
 
     /// Like [`Self::call`], for a stream. With `multiplexed`, which is the same request, it shares one if it can.
@@ -119,19 +125,21 @@ impl Cluster {
         let message = &message;
         let metadata = &metadata;
         let multiplexed = multiplexed.as_ref();
+        let nodes = self.best_first();
         let watch = |node| Node::watch(node, method, message, metadata, multiplexed);
-        Box::pin(self.with_failover(method, watch)).await
+        Box::pin(self.with_failover(&nodes, method, watch)).await
     }
 
     async fn with_failover<'a, T, F: Future<Output = Result<T, Status>>>(
-        &'a self,
+        &self,
+        nodes: &'a [Arc<Node>],
         method: &Method,
         attempt: impl Fn(&'a Node) -> F,
     ) -> Result<T, Status> {
         let started = Instant::now();
         let mut last = None;
         let no_node = || Refused::retryable(GatewayRefusal::NoNode);
-        for node in self.best_first() {
+        for node in nodes {
             let time_left = self.call_timeout.saturating_sub(started.elapsed());
             if started.elapsed() > FAILOVER_TIMEOUT || time_left.is_zero() {
                 break;
@@ -161,8 +169,8 @@ impl Cluster {
         Err(last.unwrap_or_else(|| no_node().mark(unavailable("the gateway cannot reach the cluster"))))
     }
 
-    fn best_first(&self) -> Vec<&Node> {
-        let mut nodes: Vec<_> = self.nodes.iter().collect();
+    fn best_first(&self) -> Vec<Arc<Node>> {
+        let mut nodes = self.nodes.borrow().clone();
         nodes.sort_by_cached_key(|node| (!node.is_serving(), !node.can_answer()));
         nodes
     }
@@ -178,7 +186,14 @@ impl Cluster {
 
     /// Checks every node until dropped, so that calls avoid failed nodes and return to the preferred one.
     pub(crate) async fn check_health(&self) {
-        futures::future::join_all(self.nodes.iter().map(|node| self.check_node(node))).await;
+        let mut changes = self.nodes.subscribe();
+        loop {
+            let nodes = changes.borrow_and_update().clone();
+            tokio::select! {
+                _ = futures::future::join_all(nodes.iter().map(|node| self.check_node(node))) => {}
+                _ = changes.changed() => {}
+            }
+        }
     }
 
     async fn check_node(&self, node: &Node) {
@@ -195,24 +210,40 @@ impl Cluster {
                 node.is_degraded.store(is_degraded, Ordering::Relaxed);
                 node.record_health(result.as_ref().copied());
             }
-            let serving = self.nodes.iter().filter(|node| node.is_serving()).count();
+            let serving = self.nodes.borrow().iter().filter(|node| node.is_serving()).count();
             metrics::gauge!(crate::metrics::NODES).set(serving as f64);
             sleep(HEALTH_INTERVAL).await;
         }
     }
 
     pub(crate) fn can_answer(&self) -> bool {
-        self.net.unready_reason().is_none() && self.nodes.iter().any(Node::can_answer)
+        self.net.unready_reason().is_none() && self.nodes.borrow().iter().any(Node::can_answer)
     }
 
     pub(crate) fn unready_reasons(&self) -> Vec<String> {
         let none = "no node is serving; check the cluster, its addresses and the gateway's certificate";
-        let none = (!self.nodes.iter().any(Node::is_serving)).then(|| none.to_owned());
+        let none = (!self.nodes.borrow().iter().any(Node::is_serving)).then(|| none.to_owned());
         self.net.unready_reason().into_iter().chain(none).collect()
     }
 }
 
 impl Node {
+    fn new(net: &Arc<dyn Net>, address: &str, connections_max: usize) -> Result<Self, Error> {
+        // A node that multiplexes leaves the pool for watches nearly empty, so its streams use that share.
+        let quarter = connections_max / 4;
+        channel(net.clone(), address).map_err(|_| Error::Address(address.to_owned()))?;
+        Ok(Self {
+            address: address.to_owned(),
+            is_serving: Mutex::new(None),
+            is_degraded: AtomicBool::new(false),
+            urgent_connections: Pool::new(net, address, quarter),
+            other_connections: Pool::new(net, address, quarter),
+            watch_connections: Pool::new(net, address, 2 * quarter),
+            has_refused_watch: AtomicBool::new(false),
+            watches: Multiplexer::new(net.clone(), address.to_owned(), (2 * quarter).max(2)),
+        })
+    }
+
     async fn watch(
         &self,
         method: &Method,

@@ -1,5 +1,6 @@
 //! `kindred gateway`: the public gateway for browsers and phones (docs/how-to/run-the-public-gateway.md).
 
+mod address_file;
 mod flags;
 mod links;
 
@@ -20,14 +21,23 @@ use kindred_wire::tasks::CriticalTasks;
 use tokio::net::TcpListener;
 use tokio::sync::Notify;
 
+use self::address_file::AddressFile;
 use self::flags::ConfigFlags;
 use self::links::LinkFlags;
 use crate::{probes, telemetry};
+
+/// With `--address-file`, open files are set aside for this many nodes that are added later.
+const LATER_NODES: usize = 4;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
     nodes: ClusterArgs,
+    /// File with the nodes' addresses, one per line, nearest first. It replaces --address, and is reread every second.
+    ///
+    /// While the file is missing, empty or invalid, the previous addresses stay in use: at first those of --address.
+    #[arg(long, value_name = "FILE", env = "KINDRED_GATEWAY_ADDRESS_FILE")]
+    address_file: Option<PathBuf>,
     /// Address for browsers and phones: gRPC-Web and gRPC.
     #[arg(long, value_name = "HOST:PORT", env = "KINDRED_GATEWAY_LISTEN", default_value = "127.0.0.1:7480")]
     listen: String,
@@ -71,7 +81,9 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     if args.lifeline {
         process::watch_parent();
     }
-    fit_open_files(&mut config, args.nodes.addresses().len())?;
+    let address_file = args.address_file.map(|path| AddressFile::open(path, args.nodes.addresses()));
+    let addresses = address_file.as_ref().map_or_else(|| args.nodes.addresses().to_vec(), AddressFile::addresses);
+    fit_open_files(&mut config, addresses.len() + address_file.as_ref().map_or(0, |_| LATER_NODES))?;
     let tasks = CriticalTasks::default();
     let env = kindred_client::env::real();
     let render = args
@@ -87,10 +99,15 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         }
         None => Arc::new(Tcp),
     };
-    let gateway = PublicGateway::new(config.clone(), net.clone(), args.nodes.addresses(), &env).map_err(Exit::usage)?;
+    let net = address_file.as_ref().map_or(net.clone(), |file| file.net(net));
+    let gateway = PublicGateway::new(config.clone(), net.clone(), &addresses, &env).map_err(Exit::usage)?;
+    let client = args.nodes.client_over(net)?;
+    if let Some(file) = address_file {
+        client.set_addresses(&addresses)?;
+        tasks.spawn("address file", file.follow(gateway.clone(), client.clone()));
+    }
     let options = Options { file: args.state_file, tokens_max: 1, ..Options::default() };
-    let sign_outs =
-        Gateway::start_as(Mode::ReplayOnly, &args.nodes.client_over(net)?, &env, options).context("--state-file")?;
+    let sign_outs = Gateway::start_as(Mode::ReplayOnly, &client, &env, options).context("--state-file")?;
     let following = sign_outs.clone();
     tasks.spawn("sign-out log", async move {
         following.ready().await;

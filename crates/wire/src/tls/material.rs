@@ -4,6 +4,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kindred_core::cluster::trust::CertificateId;
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier as _;
 use rustls::crypto::CryptoProvider;
@@ -15,6 +16,7 @@ use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 
 use super::identity::{Identity, NoIdentity};
 use super::names::Names;
+use super::refusals::RefusalCheck;
 use super::roles::{LocalProcess, Policy, Roles};
 use super::validity::{self, Validity};
 use super::verify::{ClientVerifier, NodeVerifier};
@@ -124,6 +126,9 @@ pub(super) struct FileContents {
 pub(super) struct Material {
     pub(super) identity: Identity,
     pub(super) names: Names,
+    /// The names and keys of this process's own chain.
+    pub(super) ids: Vec<CertificateId>,
+    pub(super) refusals: Arc<RefusalCheck>,
     pub(super) policy: Arc<Policy>,
     pub(super) server: Arc<ServerConfig>,
     pub(super) client: Arc<ClientConfig>,
@@ -192,7 +197,10 @@ impl Files {
             let supported = "use RSA with 2048 to 4096 bits, ECDSA with P-256 or P-384, or Ed25519";
             return Err(file_error(&self.key, format!("the private key is malformed or not supported; {supported}")));
         }
-        let parts = ParsedFiles { chain, key, roots: Arc::new(roots), policy, provider };
+        let roots = Arc::new(roots);
+        let refused = before.map(|before| before.refusals.refused.clone()).unwrap_or_default();
+        let refusals = Arc::new(RefusalCheck { refused, roots: roots.clone(), provider: provider.clone() });
+        let parts = ParsedFiles { chain, key, roots, policy, provider, refusals };
         let now = UnixTime::now();
         let verifier = self.verify(&parts, identity.role, now)?;
         let validity = Validity::of(&parts.chain, &authorities, self, &parts.provider, now);
@@ -206,7 +214,10 @@ impl Files {
         let client = parts.client().map_err(pair)?;
         let server = Arc::new(server);
         let client = Arc::new(client);
-        Ok(Material { identity, names, policy: parts.policy, server, client, validity, bytes })
+        let ParsedFiles { chain, policy, refusals, .. } = parts;
+        let ids =
+            refusals.ids(&chain, webpki::KeyUsage::client_auth()).map_err(|why| file_error(&self.certificate, why))?;
+        Ok(Material { identity, names, ids, refusals, policy, server, client, validity, bytes })
     }
 
     /// A change to or from a shared or mapped certificate is not a change of identity.
@@ -247,12 +258,12 @@ impl Files {
             if role == Role::Node {
                 let any_host = super::server_name("");
                 parts
-                    .node_verifier()
+                    .node_verifier(None)
                     .verify_server_cert(leaf, intermediates, &any_host, &[], now)
                     .map_err(untrusted)?;
             }
         }
-        Ok(Arc::new(ClientVerifier { inner, policy: parts.policy.clone() }))
+        Ok(Arc::new(ClientVerifier { inner, refusals: parts.refusals.clone(), policy: parts.policy.clone() }))
     }
 
     /// Fails unless `identity` is that of the node `name`, or of all nodes.
@@ -272,7 +283,7 @@ pub fn read_key_pair(
     Ok((certificates(&read(certificate)?, certificate)?, private_key(&read(key)?, key)?))
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, Error> {
+pub(super) fn read(path: &Path) -> Result<Vec<u8>, Error> {
     let length = std::fs::metadata(path).map_err(|error| file_error(path, error))?.len();
     if length > FILE_BYTES_MAX {
         return Err(file_error(path, format!("file is {length} bytes; the limit is {FILE_BYTES_MAX}")));
@@ -305,7 +316,8 @@ fn normalize(pem: &[u8]) -> Vec<u8> {
     lines.flat_map(String::into_bytes).collect()
 }
 
-fn certificates(pem: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
+/// Returns at least one certificate.
+pub(super) fn certificates(pem: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&normalize(pem)).collect();
     // The parser's error quotes the input, and the file may also hold a private key.
     let all = all.map_err(|_| file_error(path, "not PEM; check its BEGIN and END lines and the text between them"))?;
@@ -319,6 +331,7 @@ struct ParsedFiles {
     roots: Arc<RootCertStore>,
     policy: Arc<Policy>,
     provider: Arc<CryptoProvider>,
+    refusals: Arc<RefusalCheck>,
 }
 
 impl ParsedFiles {
@@ -334,17 +347,17 @@ impl ParsedFiles {
         Ok(server)
     }
 
-    fn node_verifier(&self) -> NodeVerifier {
+    fn node_verifier(&self, refusals: Option<Arc<RefusalCheck>>) -> NodeVerifier {
         let roots = self.roots.clone();
         let provider = self.provider.clone();
-        NodeVerifier { roots, provider, policy: self.policy.clone() }
+        NodeVerifier { roots, provider, refusals, policy: self.policy.clone() }
     }
 
     fn client(&self) -> Result<ClientConfig, rustls::Error> {
         let mut client = ClientConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&TLS13])?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(self.node_verifier()))
+            .with_custom_certificate_verifier(Arc::new(self.node_verifier(Some(self.refusals.clone()))))
             .with_client_auth_cert(self.chain.clone(), self.key.clone_key())?;
         client.alpn_protocols = vec![b"h2".to_vec()];
         client.resumption = Resumption::disabled();

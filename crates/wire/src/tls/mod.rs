@@ -1,35 +1,42 @@
 //! Mutual TLS 1.3 over any [`Net`]. The peer is authenticated before any application data is read.
 //!
 //! The certificate, key and trust bundle are reloaded every few seconds or on request. A reload affects only new
-//! connections; existing ones continue until their maximum age.
+//! connections; existing ones continue until their maximum age, or until the cluster refuses their peer.
 //!
 //! Invariants:
 //! - Session resumption is off, so every connection is verified against the trust bundle in use when it opens.
 //! - Invalid, expired or mismatched files never replace a working configuration.
 
+mod certificate_id;
 mod identity;
 mod material;
 mod names;
 mod pattern;
+mod refusals;
 mod roles;
 mod validity;
 mod verify;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use rustls::pki_types::{ServerName, UnixTime};
+use kindred_core::cluster::trust::CertificateId;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio::sync::Notify;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
+use webpki::KeyUsage;
 
+pub use self::certificate_id::{key_fingerprint, parse_certificate_id, read_key_fingerprint};
 pub use self::identity::{Identity, NoIdentity, PART_BYTES_MAX};
 use self::material::Material;
 pub use self::material::{Error, Files, read_key_pair};
 use self::names::Names;
 pub use self::names::{SPIFFE_ID_BYTES_MAX, shared_node_id};
 pub use self::pattern::Pattern;
+pub use self::refusals::ConnectionCertificates;
 use self::roles::LocalProcess;
 pub use self::roles::{BuiltIn, PATTERNS_MAX, Roles};
 pub use self::validity::Expiry;
@@ -197,7 +204,9 @@ impl Tls {
             if name.is_some_and(|name| !node.may_act_as(&name)) {
                 return Err(invalid_data(format!("unexpected node at {address}: its certificate is for {names}")));
             }
-            Ok(Stream::new(stream).with_caller(node))
+            let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+            let peer = material.refusals.ids(chain, KeyUsage::server_auth()).map_err(invalid_data)?;
+            Ok(until_refused(Stream::new(stream).with_caller(node), peer, &material))
         })
     }
 }
@@ -216,7 +225,13 @@ impl Net for Tls {
     }
 
     fn unready_reason(&self) -> Option<String> {
-        self.material.load().validity.check_below_ca(UnixTime::now().as_secs()).err().map(|error| error.to_string())
+        let material = self.material.load();
+        let expired = material.validity.check_below_ca(UnixTime::now().as_secs()).err();
+        expired.map(|error| error.to_string()).or_else(|| material.refusals.refused.cause(&material.ids))
+    }
+
+    fn set_refused(&self, ids: BTreeSet<CertificateId>) {
+        self.material.load().refusals.refused.replace(ids);
     }
 
     fn listen(&self, address: String) -> BoxFuture<'static, io::Result<Box<dyn Listener>>> {
@@ -248,13 +263,22 @@ impl Listener for TlsListener {
             let stream = accepted.map_err(|error| io::Error::new(error.kind(), verify::cause(&error)))?;
             let names = peer_names(stream.get_ref().1.peer_certificates())?;
             let caller = material.policy.caller(&names).map_err(invalid_data)?;
-            Ok(Stream::new(stream).with_caller(caller))
+            let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+            let peer = material.refusals.ids(chain, KeyUsage::client_auth()).map_err(invalid_data)?;
+            Ok(until_refused(Stream::new(stream).with_caller(caller), peer, &material))
         })
     }
 }
 
+/// Makes `stream` close once one of its peer's names or keys is refused.
+fn until_refused(stream: Stream, peer: Vec<CertificateId>, material: &Material) -> Stream {
+    let certificates =
+        Arc::new(ConnectionCertificates { peer, own: material.ids.clone(), policy: material.policy.clone() });
+    stream.with_certificates(certificates.clone()).close_when(material.refusals.refused.clone().wait(certificates))
+}
+
 /// Reads the peer's names from the chain that rustls verified during the handshake.
-fn peer_names(certificates: Option<&[rustls::pki_types::CertificateDer<'_>]>) -> io::Result<Names> {
+fn peer_names(certificates: Option<&[CertificateDer<'_>]>) -> io::Result<Names> {
     let leaf = certificates.and_then(<[_]>::first).ok_or_else(|| invalid_data("the peer has no certificate".into()))?;
     Names::of(leaf).map_err(invalid_data)
 }

@@ -136,7 +136,7 @@ pub(super) fn is_word(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-'))
 }
 
-fn unreadable(error: impl fmt::Display) -> String {
+pub(super) fn unreadable(error: impl fmt::Display) -> String {
     format!("cannot parse the certificate: {error}")
 }
 

@@ -1,5 +1,5 @@
-//! Certificate checks beyond chain validation: the peer must have a role, and a server must be a node. They run during
-//! the handshake, so a rejected peer receives a TLS alert.
+//! Certificate checks beyond chain validation: the peer must have a role and not be refused, and a server must be a
+//! node. They run during the handshake, so a rejected peer receives a TLS alert.
 
 use std::io;
 use std::sync::Arc;
@@ -14,8 +14,10 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, PeerIncompatible, RootCertStore,
     SignatureScheme,
 };
+use webpki::KeyUsage;
 
 use super::names::Names;
+use super::refusals::RefusalCheck;
 use super::roles::Policy;
 
 /// Why an otherwise valid certificate was rejected.
@@ -43,6 +45,7 @@ fn no_tls12() -> Error {
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
     pub(super) inner: Arc<dyn ClientCertVerifier>,
+    pub(super) refusals: Arc<RefusalCheck>,
     pub(super) policy: Arc<Policy>,
 }
 
@@ -59,6 +62,7 @@ impl ClientCertVerifier for ClientVerifier {
     ) -> Result<ClientCertVerified, Error> {
         let verified = self.inner.verify_client_cert(end_entity, intermediates, now)?;
         Names::of(end_entity).and_then(|names| self.policy.caller(&names)).map_err(rejected)?;
+        self.refusals.verify(end_entity, intermediates, KeyUsage::client_auth()).map_err(rejected)?;
         Ok(verified)
     }
 
@@ -90,6 +94,8 @@ impl ClientCertVerifier for ClientVerifier {
 pub(super) struct NodeVerifier {
     pub(super) roots: Arc<RootCertStore>,
     pub(super) provider: Arc<CryptoProvider>,
+    /// `None` when a node verifies its own files, which must load even while the cluster refuses them.
+    pub(super) refusals: Option<Arc<RefusalCheck>>,
     pub(super) policy: Arc<Policy>,
 }
 
@@ -113,6 +119,9 @@ impl ServerCertVerifier for NodeVerifier {
                  --server-identity",
                 host.to_str()
             )));
+        }
+        if let Some(refusals) = &self.refusals {
+            refusals.verify(end_entity, intermediates, KeyUsage::server_auth()).map_err(rejected)?;
         }
         Ok(ServerCertVerified::assertion())
     }

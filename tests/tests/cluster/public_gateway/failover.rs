@@ -131,3 +131,38 @@ async fn no_call_fails_when_the_node_replaces_a_connection_that_has_a_watch() {
     })
     .await;
 }
+
+/// To the gateway, the node's second address is a node that has joined later.
+#[tokio::test]
+async fn gateway_moves_to_an_address_that_is_added_while_it_runs() {
+    run_test(async {
+        let site = Site::start().await;
+        let mut phone = site.register("alice").await;
+        let first = &site.node.gateway;
+        let second = first.replace("127.0.0.1", "127.0.0.2");
+        let write = |name, text: &str| std::fs::write(site.path(name), text).unwrap();
+        let gateway = site.gateway("--open-registration --address-file addresses --state-file state").await;
+        gateway.wait_logged("has the recent sign-outs").await;
+        let browser = gateway.browser().bearer(&site.token(&phone).await);
+        let mut watch = browser.watch(&phone, 1).await.unwrap();
+
+        write("hosts", "127.0.0.2");
+        write("addresses", &format!("{second}\n{first}"));
+        gateway.wait_metric("kindred_gateway_serving_nodes", "", 2.0).await;
+        let companion = site.link(&mut phone).await;
+        watch.message().await.unwrap().unwrap();
+
+        write("addresses", &second);
+        assert_eq!(Reason::of(&until_error(&mut watch).await.1), Some(Reason::ShardUnavailable));
+        browser.watch(&phone, 1).await.unwrap();
+        browser.list(&phone).await.unwrap();
+        site.ctl(&format!("account alice unlink {}", companion.session));
+        wait_for("the revocation feed to deliver the sign-out", async || {
+            let state = std::fs::read(site.path("state")).unwrap();
+            let session = companion.session.as_bytes();
+            state.windows(session.len()).any(|bytes| bytes == session).then_some(()).ok_or_else(String::new)
+        })
+        .await;
+    })
+    .await;
+}
