@@ -22,22 +22,53 @@ use tonic::{Request, Response, Status};
 
 use crate::request::principal::require_operator;
 use crate::request::reply::invalid;
+use crate::routing::ShardRouter;
 use crate::routing::metadata::Metadata;
 use crate::routing::version_checks::VersionChecks;
 use crate::subsystems::Subsystems;
 
+/// Turns the cause of a rejection into the failure of a field.
+type Blame = fn(String) -> Failure;
+
 pub(crate) struct TrustService {
+    router: Arc<ShardRouter>,
     metadata: Arc<Metadata>,
     versions: Arc<VersionChecks>,
 }
 
 impl TrustService {
     pub(crate) fn new(shared: &Subsystems) -> Self {
-        Self { metadata: shared.metadata.clone(), versions: shared.versions.clone() }
+        Self { router: shared.router.clone(), metadata: shared.metadata.clone(), versions: shared.versions.clone() }
     }
 
-    /// `blame` turns the cause of a rejection into the failure of a field.
-    async fn submit(&self, operator: &str, step: TrustStep, blame: fn(String) -> Failure) -> Result<(), Failure> {
+    /// Fails if refusing `id` could not be undone, for which the caller needs a node and the metadata shard's quorum.
+    async fn check_refusable(
+        &self,
+        certificates: Option<&Arc<ConnectionCertificates>>,
+        id: &CertificateId,
+        blame: Blame,
+    ) -> Result<(), Failure> {
+        let Some(certificates) = certificates else { return Ok(()) };
+        certificates.check_refusable(id).map_err(blame)?;
+        let cut_off = certificates.nodes_with(id);
+        if cut_off.is_empty() {
+            return Ok(());
+        }
+        let status = self.router.shards().shard_status(self.metadata.shard()?).await;
+        let members = status.ok_or_else(|| Failure::new(Reason::ShardUnavailable))?.members;
+        let voters = || members.iter().filter(|member| member.is_voter);
+        let left = voters().filter(|voter| voter.is_reachable && !cut_off.contains(&voter.node)).count();
+        match voters().find(|voter| cut_off.contains(&voter.node)) {
+            Some(voter) if left <= voters().count() / 2 => Err(blame(format!(
+                "refusing {id} would cut off the running node `{}`, and leave the cluster without a quorum; check \
+                 the name, and bring back or replace the other voters first",
+                voter.node
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    async fn submit(&self, operator: &str, step: TrustStep, blame: Blame) -> Result<(), Failure> {
         self.versions.require(ClusterVersion::TRUST, "a change to machines or refused certificates").await?;
         match self.metadata.submit(operator, Command::Registry(RegistryStep::Trust(step.clone()))).await {
             Err(failure) if failure.is_invalid("command") => {}
@@ -93,7 +124,7 @@ impl trust_server::Trust for TrustService {
         let operator = require_operator(request.extensions())?;
         let pb::RemoveMachineRequest { name, certificate } = request.get_ref();
         let key = machine_key(name, certificate)?;
-        check_refusable(&request, &CertificateId::of_key(key)).map_err(bad_certificate)?;
+        self.check_refusable(certificates(&request), &CertificateId::of_key(key), bad_certificate).await?;
         self.submit(&operator, TrustStep::Remove { name: name.clone(), key }, bad_certificate).await?;
         Ok(Response::new(pb::RemoveMachineReply {}))
     }
@@ -108,7 +139,7 @@ impl trust_server::Trust for TrustService {
         if note.len() > REFUSAL_NOTE_BYTES_MAX {
             return Err(expected("note", format!("at most {REFUSAL_NOTE_BYTES_MAX} bytes")).into());
         }
-        check_refusable(&request, &id).map_err(bad_id)?;
+        self.check_refusable(certificates(&request), &id, bad_id).await?;
         self.submit(&operator, TrustStep::Refuse { id, note: note.clone() }, bad_id).await?;
         Ok(Response::new(pb::RefuseCertificateReply {}))
     }
@@ -127,10 +158,6 @@ impl trust_server::Trust for TrustService {
 /// `None` on a plaintext listener.
 fn certificates<T>(request: &Request<T>) -> Option<&Arc<ConnectionCertificates>> {
     request.extensions().get()
-}
-
-fn check_refusable<T>(request: &Request<T>, id: &CertificateId) -> Result<(), String> {
-    certificates(request).map_or(Ok(()), |certificates| certificates.check_refusable(id))
 }
 
 /// Validates a machine's name and certificate, which every machine copies into its files.

@@ -17,8 +17,8 @@ pub(super) enum Command {
     /// Make every node refuse a certificate and close its connections.
     ///
     /// A name covers every certificate that has it, including later ones. The key of a CA covers all that it has
-    /// issued. The command fails if it would lock out its own certificate or that of the node that answers. In JSON,
-    /// `changed` is false if the name or key was already refused.
+    /// issued. The command fails if it would lock out its own certificate, the node that answers, or a running node
+    /// that the metadata shard's quorum needs. In JSON, `changed` is false if the name or key was already refused.
     Refuse {
         #[command(flatten)]
         target: Target,

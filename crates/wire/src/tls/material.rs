@@ -16,7 +16,7 @@ use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 
 use super::identity::{Identity, NoIdentity};
 use super::names::Names;
-use super::refusals::RefusalCheck;
+use super::refusals::{NodeConnections, RefusalCheck};
 use super::roles::{LocalProcess, Policy, Roles};
 use super::validity::{self, Validity};
 use super::verify::{ClientVerifier, NodeVerifier};
@@ -129,6 +129,7 @@ pub(super) struct Material {
     /// The names and keys of this process's own chain.
     pub(super) ids: Vec<CertificateId>,
     pub(super) refusals: Arc<RefusalCheck>,
+    pub(super) nodes: NodeConnections,
     pub(super) policy: Arc<Policy>,
     pub(super) server: Arc<ServerConfig>,
     pub(super) client: Arc<ClientConfig>,
@@ -217,7 +218,8 @@ impl Files {
         let ParsedFiles { chain, policy, refusals, .. } = parts;
         let ids =
             refusals.ids(&chain, webpki::KeyUsage::client_auth()).map_err(|why| file_error(&self.certificate, why))?;
-        Ok(Material { identity, names, ids, refusals, policy, server, client, validity, bytes })
+        let nodes = before.map(|before| before.nodes.clone()).unwrap_or_default();
+        Ok(Material { identity, names, ids, refusals, nodes, policy, server, client, validity, bytes })
     }
 
     /// A change to or from a shared or mapped certificate is not a change of identity.

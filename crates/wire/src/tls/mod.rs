@@ -201,12 +201,12 @@ impl Tls {
             let stream = handshake.map_err(|error| handshake_error(&address, &error))?;
             let names = peer_names(stream.get_ref().1.peer_certificates())?;
             let node = material.policy.node(&names).map_err(invalid_data)?;
-            if name.is_some_and(|name| !node.may_act_as(&name)) {
+            if name.as_ref().is_some_and(|name| !node.may_act_as(name)) {
                 return Err(invalid_data(format!("unexpected node at {address}: its certificate is for {names}")));
             }
             let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
             let peer = material.refusals.ids(chain, KeyUsage::server_auth()).map_err(invalid_data)?;
-            Ok(until_refused(Stream::new(stream).with_caller(node), peer, &material))
+            Ok(until_refused(Stream::new(stream).with_caller(node), peer, name, &material))
         })
     }
 }
@@ -265,15 +265,27 @@ impl Listener for TlsListener {
             let caller = material.policy.caller(&names).map_err(invalid_data)?;
             let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
             let peer = material.refusals.ids(chain, KeyUsage::client_auth()).map_err(invalid_data)?;
-            Ok(until_refused(Stream::new(stream).with_caller(caller), peer, &material))
+            Ok(until_refused(Stream::new(stream).with_caller(caller), peer, None, &material))
         })
     }
 }
 
 /// Makes `stream` close once one of its peer's names or keys is refused.
-fn until_refused(stream: Stream, peer: Vec<CertificateId>, material: &Material) -> Stream {
-    let certificates =
-        Arc::new(ConnectionCertificates { peer, own: material.ids.clone(), policy: material.policy.clone() });
+fn until_refused(
+    stream: Stream,
+    peer: Vec<CertificateId>,
+    dialled_node: Option<String>,
+    material: &Material,
+) -> Stream {
+    let certificates = Arc::new(ConnectionCertificates {
+        peer,
+        own: material.ids.clone(),
+        policy: material.policy.clone(),
+        nodes: material.nodes.clone(),
+    });
+    if let Some(name) = dialled_node {
+        certificates.register_node(name);
+    }
     stream.with_certificates(certificates.clone()).close_when(material.refusals.refused.clone().wait(certificates))
 }
 

@@ -1,9 +1,10 @@
 //! Enforces the cluster's refused certificates, in handshakes and on open connections.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use kindred_core::cluster::trust::CertificateId;
+use parking_lot::Mutex;
 use rustls::RootCertStore;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
@@ -81,6 +82,9 @@ impl RefusalCheck {
     }
 }
 
+/// The connections that this node has dialled, each with its node's name, which a shared certificate lacks.
+pub(super) type NodeConnections = Arc<Mutex<Vec<(String, Weak<ConnectionCertificates>)>>>;
+
 /// The names and keys with which the two ends of a connection authenticated.
 #[derive(Debug)]
 #[non_exhaustive]
@@ -88,9 +92,23 @@ pub struct ConnectionCertificates {
     pub(super) peer: Vec<CertificateId>,
     pub(super) own: Vec<CertificateId>,
     pub(super) policy: Arc<Policy>,
+    pub(super) nodes: NodeConnections,
 }
 
 impl ConnectionCertificates {
+    /// Records that this connection leads to the node `name`, for as long as it is open.
+    pub(super) fn register_node(self: &Arc<Self>, name: String) {
+        let mut nodes = self.nodes.lock();
+        nodes.retain(|(_, connection)| connection.strong_count() > 0);
+        nodes.push((name, Arc::downgrade(self)));
+    }
+
+    /// On a node, the names of the connected nodes that refusing `id` would cut off.
+    pub fn nodes_with(&self, id: &CertificateId) -> BTreeSet<String> {
+        let has_id = |connection: &Weak<Self>| connection.upgrade().is_some_and(|open| open.peer.contains(id));
+        self.nodes.lock().iter().filter(|(_, connection)| has_id(connection)).map(|(name, _)| name.clone()).collect()
+    }
+
     /// On a node, fails if refusing `id` would lock out the caller or the node, or if it is probably a typing error.
     pub fn check_refusable(&self, id: &CertificateId) -> Result<(), String> {
         let why = match (self.peer.contains(id), self.own.contains(id)) {

@@ -4,7 +4,7 @@ use kindred_tests::run_test;
 use serde_json::Value;
 
 use crate::custom_cluster::CustomCluster;
-use crate::support::{wait_logged, wait_ready};
+use crate::support::{wait_for, wait_logged, wait_ready};
 
 #[tokio::test]
 async fn refused_certificates_stay_out_until_they_are_allowed() {
@@ -31,10 +31,21 @@ async fn refused_certificates_stay_out_until_they_are_allowed() {
         }
 
         let stolen = "spiffe://kindred/t/node/c";
-        cluster.succeed(&ctl(&format!("certificate refuse {stolen} --note stolen")));
+        let refuse = ctl(&format!("certificate refuse {stolen} --note stolen"));
+        // On a busy machine, the other two can briefly fail to count as a quorum.
+        wait_for("the refusal", async || cluster.run(&refuse).status.success().then_some(()).ok_or_else(String::new))
+            .await;
         for node in &cluster.nodes[..2] {
             wait_logged(node, "closed a connection").await;
         }
+        // The repeat is a log entry, which also syncs the first one's effect to both disks.
+        assert!(cluster.succeed(&refuse).contains("already refused"));
+        wait_for("the refused node to count as unreachable", async || {
+            let status = String::from_utf8(cluster.run(&ctl("status --output json")).stdout).unwrap();
+            if status.contains("node_unreachable") { Ok(()) } else { Err(status) }
+        })
+        .await;
+        cluster.fail(&ctl("certificate refuse --file tls/b.pem"), 3, &["node `b`", "without a quorum"]);
         let list: Value = serde_json::from_str(&cluster.succeed(&ctl("certificate list --output json"))).unwrap();
         assert_eq!([&list["refused"][0]["id"], &list["refused"][0]["note"]], [stolen, "stolen"]);
 
