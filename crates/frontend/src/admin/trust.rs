@@ -54,13 +54,19 @@ impl TrustService {
         if cut_off.is_empty() {
             return Ok(());
         }
+        let refused = self.metadata.registry().await?.trust.refused_ids();
+        if refused.contains(id) {
+            return Ok(());
+        }
+        // A node that was refused a moment ago still counts as reachable.
+        let lost: Vec<_> = refused.iter().chain([id]).flat_map(|id| certificates.nodes_with(id)).collect();
         let status = self.router.shards().shard_status(self.metadata.shard()?).await;
         let members = status.ok_or_else(|| Failure::new(Reason::ShardUnavailable))?.members;
         let voters = || members.iter().filter(|member| member.is_voter);
-        let left = voters().filter(|voter| voter.is_reachable && !cut_off.contains(&voter.node)).count();
+        let left = voters().filter(|voter| voter.is_reachable && !lost.contains(&voter.node)).count();
         match voters().find(|voter| cut_off.contains(&voter.node)) {
             Some(voter) if left <= voters().count() / 2 => Err(blame(format!(
-                "refusing {id} would cut off the running node `{}`, and leave the cluster without a quorum; check \
+                "refusing {id} would cut off the node `{}`, and leave the cluster without a quorum; check \
                  the name, and bring back or replace the other voters first",
                 voter.node
             ))),

@@ -16,7 +16,7 @@ use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 
 use super::identity::{Identity, NoIdentity};
 use super::names::Names;
-use super::refusals::{NodeConnections, RefusalCheck};
+use super::refusals::{DialledNodes, RefusalCheck};
 use super::roles::{LocalProcess, Policy, Roles};
 use super::validity::{self, Validity};
 use super::verify::{ClientVerifier, NodeVerifier};
@@ -129,7 +129,7 @@ pub(super) struct Material {
     /// The names and keys of this process's own chain.
     pub(super) ids: Vec<CertificateId>,
     pub(super) refusals: Arc<RefusalCheck>,
-    pub(super) nodes: NodeConnections,
+    pub(super) nodes: DialledNodes,
     pub(super) policy: Arc<Policy>,
     pub(super) server: Arc<ServerConfig>,
     pub(super) client: Arc<ClientConfig>,

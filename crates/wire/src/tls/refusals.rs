@@ -1,9 +1,10 @@
 //! Enforces the cluster's refused certificates, in handshakes and on open connections.
 
-use std::collections::BTreeSet;
-use std::sync::{Arc, Weak};
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use kindred_core::cluster::trust::CertificateId;
+use kindred_core::limits::NODES_MAX;
 use parking_lot::Mutex;
 use rustls::RootCertStore;
 use rustls::crypto::CryptoProvider;
@@ -82,8 +83,8 @@ impl RefusalCheck {
     }
 }
 
-/// The connections that this node has dialled, each with its node's name, which a shared certificate lacks.
-pub(super) type NodeConnections = Arc<Mutex<Vec<(String, Weak<ConnectionCertificates>)>>>;
+/// The nodes that were dialled last, each with the ids of its latest certificate, which need not have its name.
+pub(super) type DialledNodes = Arc<Mutex<VecDeque<(String, Vec<CertificateId>)>>>;
 
 /// The names and keys with which the two ends of a connection authenticated.
 #[derive(Debug)]
@@ -92,21 +93,21 @@ pub struct ConnectionCertificates {
     pub(super) peer: Vec<CertificateId>,
     pub(super) own: Vec<CertificateId>,
     pub(super) policy: Arc<Policy>,
-    pub(super) nodes: NodeConnections,
+    pub(super) nodes: DialledNodes,
 }
 
 impl ConnectionCertificates {
-    /// Records that this connection leads to the node `name`, for as long as it is open.
-    pub(super) fn register_node(self: &Arc<Self>, name: String) {
+    /// Records that the peer is the node `name`.
+    pub(super) fn register_node(&self, name: String) {
         let mut nodes = self.nodes.lock();
-        nodes.retain(|(_, connection)| connection.strong_count() > 0);
-        nodes.push((name, Arc::downgrade(self)));
+        nodes.retain(|(other, _)| *other != name);
+        nodes.push_front((name, self.peer.clone()));
+        nodes.truncate(NODES_MAX);
     }
 
-    /// On a node, the names of the connected nodes that refusing `id` would cut off.
-    pub fn nodes_with(&self, id: &CertificateId) -> BTreeSet<String> {
-        let has_id = |connection: &Weak<Self>| connection.upgrade().is_some_and(|open| open.peer.contains(id));
-        self.nodes.lock().iter().filter(|(_, connection)| has_id(connection)).map(|(name, _)| name.clone()).collect()
+    /// On a node, the names of the other nodes whose latest certificates have `id`.
+    pub fn nodes_with(&self, id: &CertificateId) -> Vec<String> {
+        self.nodes.lock().iter().filter(|(_, ids)| ids.contains(id)).map(|(name, _)| name.clone()).collect()
     }
 
     /// On a node, fails if refusing `id` would lock out the caller or the node, or if it is probably a typing error.

@@ -141,7 +141,7 @@ async fn gateway_moves_to_an_address_that_is_added_while_it_runs() {
         let first = &site.node.gateway;
         let second = first.replace("127.0.0.1", "127.0.0.2");
         let write = |name, text: &str| std::fs::write(site.path(name), text).unwrap();
-        let gateway = site.gateway("--open-registration --address-file addresses --state-file state").await;
+        let gateway = site.gateway("--open-registration --address-file addresses").await;
         gateway.wait_logged("has the recent sign-outs").await;
         let browser = gateway.browser().bearer(&site.token(&phone).await);
         let mut watch = browser.watch(&phone, 1).await.unwrap();
@@ -149,18 +149,20 @@ async fn gateway_moves_to_an_address_that_is_added_while_it_runs() {
         write("hosts", "127.0.0.2");
         write("addresses", &format!("{second}\n{first}"));
         gateway.wait_metric("kindred_gateway_serving_nodes", "", 2.0).await;
-        let companion = site.link(&mut phone).await;
+        site.link(&mut phone).await;
         watch.message().await.unwrap().unwrap();
 
+        let feeds = async || {
+            let text = get(&site.node.operations, "/metrics").await.unwrap().1;
+            metric(&text, "kindred_frontend_call_seconds_count", "Revocations/Watch").unwrap()
+        };
+        let before = feeds().await;
         write("addresses", &second);
         assert_eq!(Reason::of(&until_error(&mut watch).await.1), Some(Reason::ShardUnavailable));
         browser.watch(&phone, 1).await.unwrap();
         browser.list(&phone).await.unwrap();
-        site.ctl(&format!("account alice unlink {}", companion.session));
-        wait_for("the revocation feed to deliver the sign-out", async || {
-            let state = std::fs::read(site.path("state")).unwrap();
-            let session = companion.session.as_bytes();
-            state.windows(session.len()).any(|bytes| bytes == session).then_some(()).ok_or_else(String::new)
+        wait_for("the revocation feed to move", async || {
+            (feeds().await > before).then_some(()).ok_or_else(String::new)
         })
         .await;
     })

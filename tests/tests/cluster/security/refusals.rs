@@ -40,11 +40,6 @@ async fn refused_certificates_stay_out_until_they_are_allowed() {
         }
         // The repeat is a log entry, which also syncs the first one's effect to both disks.
         assert!(cluster.succeed(&refuse).contains("already refused"));
-        wait_for("the refused node to count as unreachable", async || {
-            let status = String::from_utf8(cluster.run(&ctl("status --output json")).stdout).unwrap();
-            if status.contains("node_unreachable") { Ok(()) } else { Err(status) }
-        })
-        .await;
         cluster.fail(&ctl("certificate refuse --file tls/b.pem"), 3, &["node `b`", "without a quorum"]);
         let list: Value = serde_json::from_str(&cluster.succeed(&ctl("certificate list --output json"))).unwrap();
         assert_eq!([&list["refused"][0]["id"], &list["refused"][0]["note"]], [stolen, "stolen"]);
