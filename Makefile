@@ -44,11 +44,12 @@ LINTED_SCRIPTS := scripts/build-previous scripts/check-protos scripts/write-fixt
 	scripts/dist scripts/package scripts/release scripts/rocksdb scripts/tool scripts/fuzz deploy/runbook/recover \
 	scripts/local-kubernetes scripts/version scripts/image scripts/sim scripts/run-suites scripts/affected \
 	scripts/sim-coverage scripts/python-package scripts/android scripts/check-web scripts/rustc-wrapper \
-	tests/conformance/run .ci/run
+	scripts/deb $(wildcard deploy/debian/p*) tests/conformance/run .ci/run
 # With kindred-tests among the packages, dependencies get the same features as in a build of the whole workspace.
 SHARED := --package kindred --package kindred-tests
 NEXTEST = "$$(scripts/tool cargo-nextest)" nextest run
-LINTED_PYTHON := $(wildcard examples/recipes/django tests/backend tests/deploy tests/image tests/kubernetes) scripts/check-rust-api
+LINTED_PYTHON := $(wildcard examples/recipes/django tests/backend tests/deploy tests/image tests/kubernetes) \
+	tests/machine scripts/check-rust-api
 NPM_PACKAGES := sdk/node_modules/.package-lock.json web/node_modules/.package-lock.json \
 	examples/login/node_modules/.package-lock.json site/node_modules/.package-lock.json
 # The releases with which every later commit stays compatible, as VERSION=COMMIT.
@@ -56,7 +57,7 @@ RELEASES := 0.1.0=f484e6e 0.2.0=4275f00d 0.3.0=6d76876b
 SLOW_SUITES := $(shell awk '/^[a-z]/ { print $$1 }' tests/slow-suites.txt)
 # These do not depend on real time, so they run beside the others at a low priority.
 COMPUTING_SUITES := sim-smoke test-deploy test-site check-%
-RELEASE_SUITES := upgrade-test kubernetes-test test-firefox package dist image-test sim-mutants
+RELEASE_SUITES := upgrade-test kubernetes-test test-firefox package dist image-test machine-test sim-mutants
 BENCH_RESULTS := bench-results
 RUNS ?= 20
 KILLS ?= 1000
@@ -118,6 +119,11 @@ image-test: export KINDRED_PROGRAMS := $(abspath $(PROGRAMS))
 image-test: image-tools oidc ## build and run the images; needs root (PROGRAMS=directory skips compiling, IMAGE_TEST=pytest flags)
 	@"$$(scripts/tool python)" -m pytest --verbose --capture=no -p no:cacheprovider \
 		-o tmp_path_retention_policy=failed tests/image $(IMAGE_TEST)
+
+machine-test: export KINDRED_PROGRAMS := $(or $(abspath $(PROGRAMS)),$(DEBUG_DIR))
+machine-test: $(if $(PROGRAMS),,kindred) oidc ## test the Debian package and `kindred setup` under systemd; needs root (PROGRAMS=directory)
+	@scripts/setup machine
+	@"$$(scripts/tool python)" -m pytest --verbose --exitfirst -p no:cacheprovider tests/machine $(MACHINE_TEST)
 
 oidc: oidc/dist/cli.js ## build the OpenID Connect provider
 
@@ -249,7 +255,7 @@ check-python: ## run ruff and mypy, and check the Python package's docstrings an
 	@"$$(scripts/tool ruff)" format --no-cache --check --quiet --config tests/ruff.toml $(LINTED_PYTHON)
 	@"$$(scripts/tool ruff)" check --no-cache --quiet --config tests/ruff.toml $(LINTED_PYTHON)
 	@"$$(scripts/tool mypy)" --strict --cache-dir "$(CARGO_TARGET_DIR)/mypy" tests/kubernetes tests/image \
-		scripts/check-rust-api
+		tests/machine scripts/check-rust-api
 	@scripts/python-package check
 
 check-web: $(NPM_PACKAGES) ## run ESLint and tsc, and check that the generated code and the app's bundle are current

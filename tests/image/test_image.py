@@ -27,7 +27,7 @@ KEY_FILES = "key-encryption-key keys .env node.key ca.pem phone.json secret.yaml
 # The tracked files that a build may read.
 SOURCES = re.compile(
     r"(.*/)?Cargo\.(toml|lock)|proto/.*\.proto|(crates|tools)/[^/]+/(build\.rs|(assets|templates|proto)/.*)"
-    r"|((crates|tools|testing)/[^/]+|simulations)/src/.*(?<!\.txt)|simulations/scenarios/.*"
+    r"|((crates|tools|testing)/[^/]+|simulations)/src/.*(?<!\.txt)|simulations/scenarios/.*|deploy/systemd/.*"
 )
 READY_SECONDS = 60
 CONFIG = """

@@ -1,0 +1,69 @@
+"""The package as a file, and the other ways to install Kindred. These tests are independent."""
+
+import json
+import shutil
+
+import pytest
+from environment import DOMAIN, OIDC_DOMAIN, REPOSITORY, SETUP, Environment
+from machines import CommandError, run
+
+ACCEPTED_TAGS = [
+    # Only Debian's own archive needs this.
+    "initial-upload-closes-no-bugs",
+    # These come from `scripts/deb --test`, and from a development build.
+    "uses-no-compression-for-control-tarball",
+    "uses-no-compression-for-data-tarball",
+    "custom-library-search-path",
+]
+
+
+def test_lintian_accepts_the_package(environment: Environment) -> None:
+    run("lintian", "--fail-on=error,warning", f"--suppress-tags={','.join(ACCEPTED_TAGS)}", environment.package)
+
+
+def test_the_package_takes_over_from_the_archive(environment: Environment) -> None:
+    machine = environment.add_machine("archive")
+    shutil.copy(environment.programs / "kindred", machine.path("/usr/local/bin"))
+    machine.kindred(SETUP)
+    sessions = environment.browse(machine, "link", "ann")
+    assert "overrides the package's unit" in environment.install(machine)
+    machine.run("rm /usr/local/bin/kindred; kindred setup")
+    machine.shut_down()
+    machine.boot()
+    machine.run("kindred setup status --wait")
+    assert environment.browse(machine, "resume", "ann") == sessions
+    machine.kill()
+
+
+def test_a_conflict_with_another_site_leaves_caddy_able_to_start(environment: Environment) -> None:
+    machine = environment.add_machine("conflict")
+    environment.install(machine)
+    with machine.path("/etc/caddy/Caddyfile").open("a") as caddyfile:
+        caddyfile.write(f"https://{DOMAIN} {{\n\trespond ours\n}}\n")
+    with pytest.raises(CommandError, match="Caddy"):
+        machine.kindred(SETUP)
+    machine.run("systemctl restart caddy")
+    machine.kill()
+
+
+def test_compose_and_caddy_accept_their_files(environment: Environment) -> None:
+    """No container runs, because that needs a Docker engine."""
+    machine = environment.add_machine("compose")
+    environment.install(machine)
+    shutil.copy(run(REPOSITORY / "scripts/tool", "docker-compose"), machine.path("/usr/local/bin"))
+    oidc = f"--oidc-domain {OIDC_DOMAIN} --oidc-redirect-uri https://app.example.test/"
+    machine.kindred(f"{SETUP} {oidc} --supervisor compose --no-start")
+    services = json.loads(machine.run("cd /etc/kindred; docker-compose config --format json"))["services"]
+    assert services.keys() == {"agent", "caddy", "gateway", "node", "oidc", "probe"}
+    assert services["gateway"]["environment"]["KINDRED_GATEWAY_PUBLIC_URL"] == f"https://{DOMAIN}"
+    for name, service in services.items():
+        assert service["read_only"] and service["cap_drop"] == ["ALL"] and "ports" not in service
+        if name == "caddy":
+            continue
+        user, group = service["user"].split(":")
+        assert user != "0"
+        for volume in service["volumes"]:
+            access = "-r" if volume.get("read_only") else "-w"
+            machine.run(f"setpriv --reuid={user} --regid={group} --clear-groups test {access} {volume['source']}")
+    machine.run("caddy validate --config /etc/kindred/Caddyfile")
+    machine.kill()
