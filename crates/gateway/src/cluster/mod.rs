@@ -217,12 +217,12 @@ impl Cluster {
     }
 
     pub(crate) fn can_answer(&self) -> bool {
-        self.net.unready_reason().is_none() && self.nodes.borrow().iter().any(Node::can_answer)
+        self.net.unready_reason().is_none() && self.nodes.borrow().iter().any(|node| node.can_answer())
     }
 
     pub(crate) fn unready_reasons(&self) -> Vec<String> {
         let none = "no node is serving; check the cluster, its addresses and the gateway's certificate";
-        let none = (!self.nodes.borrow().iter().any(Node::is_serving)).then(|| none.to_owned());
+        let none = (!self.nodes.borrow().iter().any(|node| node.is_serving())).then(|| none.to_owned());
         self.net.unready_reason().into_iter().chain(none).collect()
     }
 }

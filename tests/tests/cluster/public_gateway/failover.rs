@@ -154,7 +154,8 @@ async fn gateway_moves_to_an_address_that_is_added_while_it_runs() {
 
         let feeds = async || {
             let text = get(&site.node.operations, "/metrics").await.unwrap().1;
-            metric(&text, "kindred_frontend_call_seconds_count", "Revocations/Watch").unwrap()
+            let labels = r#"method="kindred.edge.v1.Revocations/Watch",role="gateway""#;
+            metric(&text, "kindred_frontend_call_seconds_count", labels).unwrap()
         };
         let before = feeds().await;
         write("addresses", &second);
