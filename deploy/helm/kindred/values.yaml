@@ -2,7 +2,7 @@
 # `make references` generates docs/reference/chart-values.md from the comments below.
 #
 # NAME is the release's name, with `-kindred` appended unless it contains that word. If `regions` is set, NAME is
-# kindred-REGION. It has at most 40 characters.
+# the region's `prefix`, or kindred-REGION. It has at most 40 characters.
 
 image:
   # -- The server image, without its tag. No image is published, so push the release's image to your registry.
@@ -14,14 +14,15 @@ image:
   # -- Names of the Secrets with the registry's credentials.
   pullSecrets: []
 
-# -- The number of nodes in this release. A cluster with fewer than three is degraded, and `helm test` fails. A cluster
-# has at most 256. To change the number, see docs/how-to/kubernetes.md#scale.
+# -- The number of nodes in this release. A cluster of one node tolerates no failure, and one of three tolerates one. A
+# cluster has at most 256. To change the number, see docs/how-to/kubernetes.md#scale.
 replicas: 3
 # -- This release's region: up to 32 lowercase letters, digits and hyphens. It cannot change.
 region: main
-# -- All regions of a cluster that has several, in an order that can never change. Each entry has a `name`. It may have
-# `replicas`, if that region's number differs, and the `domain` under which its pods' names resolve. See
-# docs/how-to/kubernetes.md#run-in-several-regions.
+# -- All regions of a cluster that has several. You can append a region, but not remove or reorder any. Each entry has a
+# `name`. It may have `replicas`, if that region's number differs, and the `domain` under which its pods' names resolve.
+# If the first region was installed without this list, its entry needs its `NAME` as `prefix`. See
+# docs/how-to/kubernetes.md#run-in-several-regions and docs/how-to/kubernetes.md#add-a-region.
 regions: []
 # -- How many shards each region starts with, from 1 to 100. With more than three nodes, use the number of nodes in a
 # region. The value cannot change, but you can split shards later.
@@ -97,7 +98,8 @@ scaleGuard:
 
 keys:
   # -- A Secret whose entry `keys` is the key-encryption key file from `kindred keys new`. If this is empty, the chart
-  # generates the file once, and never replaces it. With several regions, each release may have its own file.
+  # generates the file once, and derives the keys of added regions from it. With several regions, each release may have
+  # its own file.
   existingSecret: ""
 
 tls:
@@ -105,7 +107,8 @@ tls:
   # docs/how-to/kubernetes.md#choose-who-issues-the-certificates.
   source: helm
   # -- The `DOMAIN` in the certificates' names, which are `node.DOMAIN`, `gateway.DOMAIN` and `operator.DOMAIN`. Empty
-  # means `NAME.NAMESPACE.svc`, or `kindred.NAMESPACE.svc` with several regions. All regions need the same value.
+  # means `NAME.NAMESPACE.svc`. With `regions`, the first entry's `prefix` or else `kindred` stands for `NAME`. All
+  # regions need the same value.
   identityDomain: ""
   roles:
     # -- DNS names or SPIFFE IDs of the certificates that count as nodes. A list that is not empty replaces the chart's
@@ -175,7 +178,7 @@ tools:
   nodeSelector: {}
   # -- Taints that the tool pods and the backups tolerate.
   tolerations: []
-  # -- How long the scaling hook and `helm test` wait for shards to move. Keep Helm's `--timeout` above it.
+  # -- How long `helm test` and the hooks that scale and add regions wait. Keep Helm's `--timeout` above it.
   timeout: 4m
   # -- More volumes for the tool pods. Backups use `backup.extraVolumes` instead.
   extraVolumes: []

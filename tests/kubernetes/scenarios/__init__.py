@@ -49,5 +49,6 @@ SCENARIOS = {
         chart.second_rendering,
         kustomize.first_release_to_helm,
         chart.regions,
+        chart.add_region,
     )
 }

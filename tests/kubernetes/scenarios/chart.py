@@ -89,3 +89,26 @@ def regions(context: Context) -> None:
         kindred.allow_scheduling()
         kindred.sh("kube rollout status statefulset kindred-us")
         kindred.sh("kube exec deploy/kindred-us-client -- kindred ctl status --wait --timeout 2m")
+
+
+def add_region(context: Context) -> None:
+    """One node grows to three, and the cluster gains a region, with no failed call"""
+    kindred = context.new_deployment("kindred-growth")
+    (kindred.work / "values.yaml").write_text("{replicas: 1, nodes: {resources: {requests: {cpu: 100m}}}}\n")
+    kindred.follow("install")
+    kindred.follow("connect")
+    phone = f'kindred phone --address {kindred.address} --tls "$WORK/gateway" --keys "$WORK/phone.json"'
+    kindred.sh(f"{phone} register bob")
+    first = kindred.pod_ids()
+    with context.load(kindred):
+        kindred.follow("grow-to-three")
+        require(first < kindred.pod_ids(), "growing restarted the first pod")
+        kindred.refuses("upgrade --set 'regions[0].name=main,regions[1].name=us'", "`prefix: kindred`")
+        kindred.follow("add-region")
+        kindred.await_healthy(6)
+        kindred.sh("ctl account bob move --to us")
+    kindred.refuses("upgrade --set-json 'regions=[]'", "append to regions")
+    before = kindred.pod_ids()
+    hooks = kindred.sh('upgrade && helm get hooks kindred --namespace "$NAMESPACE"')
+    require("add-region" not in hooks, "a later upgrade repeated the addition")
+    require(kindred.pod_ids() == before, "a later upgrade restarted a pod")

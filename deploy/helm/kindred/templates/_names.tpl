@@ -2,7 +2,7 @@
 {{- define "kindred.name" -}}
 {{- $name := .Release.Name -}}
 {{- if .Values.regions -}}
-  {{- $name = printf "kindred-%s" .Values.region -}}
+  {{- $name = get (include "kindred.prefixes" . | fromJson) .Values.region | default "kindred" -}}
 {{- else if not (contains "kindred" $name) -}}
   {{- $name = printf "%s-kindred" $name -}}
 {{- end -}}
@@ -12,9 +12,16 @@
 {{- $name -}}
 {{- end }}
 
-{{/* The prefix of the Secrets that all regions share. */}}
+{{/* The `kindred.name` of each entry of `regions`, by region, as JSON. */}}
+{{- define "kindred.prefixes" -}}
+{{- $prefixes := dict -}}
+{{- range .Values.regions }}{{ $_ := set $prefixes .name (.prefix | default (print "kindred-" .name)) }}{{ end -}}
+{{- toJson $prefixes -}}
+{{- end }}
+
+{{/* The prefix of the Secrets that all regions share. A cluster that began as one release keeps that release's. */}}
 {{- define "kindred.sharedName" -}}
-{{ ternary "kindred" (include "kindred.name" .) (not (empty .Values.regions)) }}
+{{ with .Values.regions }}{{ (first .).prefix | default "kindred" }}{{ else }}{{ include "kindred.name" . }}{{ end }}
 {{- end }}
 
 {{/* The names of all regions, as JSON. */}}
@@ -68,7 +75,7 @@ labels: {{- include "kindred.labels" . | nindent 2 }}
 {{- $peers := dict -}}
 {{- range .Values.regions | default (list (dict "name" .Values.region)) -}}
   {{- $isOwn := eq .name $.Values.region -}}
-  {{- $prefix := ternary (include "kindred.name" $) (printf "kindred-%s" .name) $isOwn -}}
+  {{- $prefix := get (include "kindred.prefixes" $ | fromJson) .name | default (include "kindred.name" $) -}}
   {{- $domain := .domain | default (printf "%s-nodes" $prefix) -}}
   {{- range until (int (ternary $.Values.replicas (.replicas | default $.Values.replicas) $isOwn)) -}}
     {{- $_ := set $peers (printf "%s-%d" $prefix .) (printf "%s-%d.%s:7401" $prefix . $domain) -}}
@@ -86,7 +93,7 @@ labels: {{- include "kindred.labels" . | nindent 2 }}
 {{- $domain -}}
 {{- end }}
 
-{{/* The values that a data directory fixes permanently. */}}
+{{/* The values that a data directory fixes. Later releases of the chart parse this text. */}}
 {{- define "kindred.topology" -}}
 regions {{ include "kindred.regions" . | fromJsonArray | join "," }} and shardsPerRegion {{ int .Values.shardsPerRegion }}
 {{- end }}

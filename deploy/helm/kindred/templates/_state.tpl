@@ -87,3 +87,27 @@ which is an immutable field, so that Kubernetes creates the Secret but never rep
   {{- if or .Release.IsInstall (dig "metadata" "labels" "kindred/zone-lookup" "" $account) }}true{{ end -}}
 {{- end -}}
 {{- end }}
+
+{{/* Takes a live StatefulSet, and returns the regions in its `kindred.topology`, separated by commas. */}}
+{{- define "kindred.liveRegions" -}}
+{{ with dig "metadata" "annotations" "kindred/topology" "" . }}{{ index (splitList " " .) 1 }}{{ end }}
+{{- end }}
+
+{{/* The regions that this upgrade appends, and those that an earlier one did not finish adding, separated by commas. */}}
+{{- define "kindred.pendingRegions" -}}
+{{- $live := include "kindred.liveNodes" . | fromJson -}}
+{{- $pending := list -}}
+{{- with $known := include "kindred.liveRegions" $live | splitList "," | compact -}}
+  {{- $begun := dig "metadata" "annotations" "kindred/pending-regions" "" $live | splitList "," -}}
+  {{- range $index, $region := include "kindred.regions" $ | fromJsonArray -}}
+    {{- $isPending := not (has $region $known) -}}
+    {{- if has $region $begun -}}
+      {{- $name := printf "%s-add-region-%d" (include "kindred.name" $) $index -}}
+      {{- $job := include "kindred.lookup" (list $ "batch/v1" "Job" $name) | fromJson -}}
+      {{- $isPending = not (dig "status" "succeeded" 0 $job) -}}
+    {{- end -}}
+    {{- if $isPending }}{{ $pending = append $pending $region }}{{ end -}}
+  {{- end -}}
+{{- end -}}
+{{- join "," $pending -}}
+{{- end }}

@@ -47,10 +47,6 @@
 {{- end }}
 
 {{- $live := include "kindred.liveNodes" . | fromJson }}
-{{- $topology := dig "metadata" "annotations" "kindred/topology" "" $live }}
-{{- if and $topology (ne $topology (include "kindred.topology" .)) }}
-  {{- fail (printf "the cluster was installed with %s, which cannot change" $topology) }}
-{{- end }}
 {{- $running := dig "spec" "replicas" 0 $live | int }}
 {{- $installed := dig "metadata" "annotations" "kindred/replicas" "0" $live | int }}
 {{- if and (not $running) (lt (int .Values.replicas) $installed) }}

@@ -10,8 +10,8 @@
   {{- if eq $.Values.tls.source "csiDriverSpiffe" -}}
     {{- $identities = list -}}
     {{- $prefix := printf "spiffe://%s/ns/%s/sa" $.Values.tls.csiDriverSpiffe.trustDomain $.Release.Namespace -}}
-    {{- range $region := $.Values.regions | default (list dict) -}}
-      {{- $name := ternary (include "kindred.name" $) (printf "kindred-%v" $region.name) (empty $region) -}}
+    {{- range $region := include "kindred.regions" $ | fromJsonArray -}}
+      {{- $name := get (include "kindred.prefixes" $ | fromJson) $region | default (include "kindred.name" $) -}}
       {{- range $suffixes }}{{ $identities = append $identities (printf "%s/%s%s" $prefix $name .) }}{{ end -}}
     {{- end -}}
   {{- end -}}

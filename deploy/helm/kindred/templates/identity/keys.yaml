@@ -33,3 +33,14 @@ data:
   keys: {{ b64enc $file }}
 {{- end }}
 {{- end }}
+{{- with include "kindred.extendedKeys" . }}
+---
+apiVersion: v1
+kind: Secret
+metadata:
+  {{- include "kindred.metadata" (list $ "kindred" "-extended-keys") | nindent 2 }}
+  annotations:
+    helm.sh/resource-policy: keep
+data:
+  keys: {{ b64enc . }}
+{{- end }}

@@ -11,6 +11,8 @@ metadata:
     kindred/scale-approval: revision-{{ .Release.Revision }}
     kindred/replicas: {{ int .Values.replicas | quote }}
     kindred/topology: {{ include "kindred.topology" . | quote }}
+    kindred/shared-name: {{ include "kindred.sharedName" . | quote }}
+    kindred/pending-regions: {{ include "kindred.pendingRegions" . | quote }}
 spec:
   serviceName: {{ $name }}-nodes
   replicas: {{ int .Values.replicas }}
@@ -125,7 +127,7 @@ spec:
             name: {{ $name }}-config
         - name: keys
           secret:
-            secretName: {{ include "kindred.keysSecret" . | quote }}
+            secretName: {{ include "kindred.mountedKeysSecret" . | quote }}
             defaultMode: 0400
         {{- include "kindred.tlsVolumes" (list . "node") | nindent 8 }}
         {{- range $backendFiles }}

@@ -56,9 +56,7 @@ spec:
       message: >-
         the rolling update waits until every Kindred pod is ready, because stopping a second one can cost a shard its
         quorum. If an unready pod needs this update, delete that pod. See docs/how-to/kubernetes.md#upgrade
-    {{- with .Values.regions }}
-    {{- $regions := list }}
-    {{- range . }}{{ $regions = append $regions (print "kindred-" .name) }}{{ end }}
+    {{- with $regions := include "kindred.prefixes" . | fromJson | values | sortAlpha }}
     # The policy runs once for each StatefulSet. With another region's, it cannot see whether this one is scaling down.
     - expression: >-
         variables.isOwned || !variables.isReady || !(params.metadata.name in {{ toJson $regions }})
