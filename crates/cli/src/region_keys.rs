@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use kindred_client::env;
+use kindred_core::crypto::region_keys::ANY_REGION;
 use kindred_core::env::Env;
 use kindred_core::id::{hex, unhex};
 use kindred_node::vault::Keks;
@@ -30,6 +31,10 @@ const BOOTSTRAP_UNTIL_KEYWORDS: [&str; 2] = ["founds", "until"];
 
 fn new_bootstrap_deadline(env: &Env) -> u64 {
     env.clock.wall_ms() / 1_000 + BOOTSTRAP_WINDOW.as_secs()
+}
+
+fn check_region(key: &str, region: &str) -> anyhow::Result<()> {
+    if region == ANY_REGION { Ok(()) } else { check_name(key, region) }
 }
 
 /// Contents of a key file. It holds secrets, so it does not implement `Debug`.
@@ -74,14 +79,9 @@ impl KekFile {
         Duration::from_secs(remaining_s).min(BOOTSTRAP_WINDOW)
     }
 
-    /// Reads a node's keys. A key for an unknown region is rejected as a probable typo.
+    /// Reads a node's keys. They may include regions that its configuration does not list.
     pub fn for_node(cluster: &Cluster) -> anyhow::Result<Self> {
-        let file = Self::read(&cluster.key_encryption_key).context("cluster.key_encryption_key")?;
-        if let Some(region) = file.regions().iter().find(|region| !cluster.regions.iter().any(|r| r == *region)) {
-            let path = cluster.key_encryption_key.display();
-            bail!("cluster.key_encryption_key: {path} has a key for region `{region}`, which is not in cluster.regions")
-        }
-        Ok(file)
+        Self::read(&cluster.key_encryption_key).context("cluster.key_encryption_key")
     }
 
     /// Reads a key file. Fails if other users can access it.
@@ -143,7 +143,7 @@ impl KekFile {
         let (&[region, _], Some(key)) = (&words[..], key) else {
             bail!("malformed line; expected `region key`, with a key of 64 hex digits");
         };
-        check_name("region", region)?;
+        check_region("region", region)?;
         if self.keys_of(region).any(|known| *known == key) {
             bail!("region `{region}` has the same key twice");
         }
@@ -154,7 +154,8 @@ impl KekFile {
         Ok(())
     }
 
-    fn text(&self) -> String {
+    /// The content of the file, with its secrets.
+    pub fn text(&self) -> String {
         let mut text = format!("{HEAD}\n# Secret. Copy only to nodes that may lead shards of these regions.\n");
         if self.bootstrap_until > 0 {
             text.push_str(&format!("{} {}\n", BOOTSTRAP_UNTIL_KEYWORDS.join(" "), self.bootstrap_until));
@@ -176,12 +177,26 @@ impl KekFile {
         regions
     }
 
+    pub fn has_key_for(&self, region: &str) -> bool {
+        self.keys_of(region).chain(self.keys_of(ANY_REGION)).next().is_some()
+    }
+
     pub fn keks(&self) -> Keks {
         Keks::new(self.keys.iter().map(|(region, key)| (region.as_str(), key)))
     }
 
     fn keys_of(&self, region: &str) -> impl Iterator<Item = &[u8; 32]> {
         self.keys.iter().filter(move |(key_region, _)| key_region == region).map(|(_, key)| key)
+    }
+
+    /// Adds the first key of `region`.
+    fn add(&mut self, region: &str, env: &Env) -> anyhow::Result<()> {
+        check_region("--regions", region)?;
+        if self.keys_of(region).next().is_some() {
+            bail!("the file already has a key for region `{region}`; to replace it, run `kindred keys change`");
+        }
+        self.keys.push((region.to_owned(), env.random()));
+        Ok(())
     }
 
     /// Adds a new encryption key for `region`. Its existing keys still decrypt.
@@ -213,7 +228,7 @@ enum Command {
     ///
     /// Nodes can bootstrap a cluster with these keys for the next 24 hours.
     New {
-        /// Region names, comma-separated.
+        /// Region names, comma-separated. `*` names the key of every region that has none of its own.
         #[arg(long, value_delimiter = ',', required = true)]
         regions: Vec<String>,
         /// File to write; must not exist.
@@ -228,9 +243,23 @@ enum Command {
         #[arg(long, value_name = "FILE")]
         file: PathBuf,
     },
+    /// Add keys for regions that have none, before `kindred ctl region add`.
+    ///
+    /// Run it once, and give the same new keys to every node that may lead the regions' shards.
+    Add {
+        /// Region names, comma-separated. `*` names the key of every region that has none of its own.
+        #[arg(long, value_delimiter = ',', required = true)]
+        regions: Vec<String>,
+        /// Key file to read.
+        #[arg(long, value_name = "FILE")]
+        from: PathBuf,
+        /// File to write; must not exist.
+        #[arg(long, value_name = "FILE")]
+        out: PathBuf,
+    },
     /// Add a new key for some regions; their previous keys can still decrypt.
     Change {
-        /// Region names, comma-separated.
+        /// Region names, comma-separated. `*` names the key of every region that has none of its own.
         #[arg(long, value_delimiter = ',', required = true)]
         regions: Vec<String>,
         /// Key file to read.
@@ -242,7 +271,7 @@ enum Command {
     },
     /// Remove the keys of some regions. Use this for nodes that must not lead their shards.
     Remove {
-        /// Region names, comma-separated.
+        /// Region names, comma-separated. `*` names the key of every region that has none of its own.
         #[arg(long, value_delimiter = ',', required = true)]
         regions: Vec<String>,
         /// Remove only the keys that `change` has superseded.
@@ -271,7 +300,7 @@ pub fn run(Args { command, output }: Args) -> anyhow::Result<()> {
     let (file, out) = match command {
         Command::New { regions, out } => {
             for (index, region) in regions.iter().enumerate() {
-                check_name("--regions", region)?;
+                check_region("--regions", region)?;
                 if regions[..index].contains(region) {
                     bail!("--regions lists `{region}` twice");
                 }
@@ -279,6 +308,11 @@ pub fn run(Args { command, output }: Args) -> anyhow::Result<()> {
             (KekFile::generate(&regions, &env), out)
         }
         Command::Extend { file } => return print_summary(&KekFile::extend(&file, &env)?, &file, output),
+        Command::Add { regions, from, out } => {
+            let mut file = KekFile::read(&from)?;
+            regions.iter().try_for_each(|region| file.add(region, &env)).with_context(|| from.display().to_string())?;
+            (file, out)
+        }
         Command::Change { regions, from, out } => {
             let mut file = KekFile::read(&from)?;
             regions
@@ -375,6 +409,21 @@ mod tests {
         changed.remove("eu", false).unwrap();
         assert_eq!(changed.regions(), ["us"]);
         assert!(changed.change("eu", &env).is_err() && changed.remove("eu", false).is_err());
+    }
+
+    #[test]
+    fn added_keys_and_the_wildcard_leave_the_others_alone() {
+        let env = env::real();
+        let mut added = file(&[("eu", 1)]);
+        assert!(added.add("eu", &env).is_err() && added.add("u*", &env).is_err());
+        added.add("us", &env).unwrap();
+        assert!(added.has_key_for("us") && !added.has_key_for("ap"));
+        added.add("*", &env).unwrap();
+        added.change("*", &env).unwrap();
+        let mut read = KekFile::parse(&added.text()).unwrap();
+        assert!(read.has_key_for("ap") && read.keys_of("eu").eq([&[1; 32]]) && read.bootstrap_until == 0);
+        read.remove("*", false).unwrap();
+        assert_eq!(read.regions(), ["eu", "us"]);
     }
 
     #[test]

@@ -208,6 +208,8 @@ pub const SESSIONS_PER_QUERY_MAX: usize = 512;
 /// Most approvals in one batch message.
 pub const APPROVALS_MAX: usize = 128;
 
+/// Most regions of a cluster.
+pub const REGIONS_MAX: usize = 64;
 /// Most nodes in the registry, including decommissioned ones.
 pub const NODES_MAX: usize = 256;
 /// Former data directories remembered per node name.
@@ -352,6 +354,7 @@ const _: () = assert!(APPROVALS_MAX <= ENTRY_COMMANDS_MAX);
 // An entry must be able to hold at least a few approvals with full envelopes.
 const _: () = assert!(ENTRY_BYTES_MAX >= 8 * (ENVELOPE_BYTES_MAX + 4096));
 // An even number of voters tolerates no more failures than one fewer.
+const _: () = assert!(REGIONS_MAX <= POLICIES_MAX);
 const _: () = assert!(VOTERS_DEFAULT % 2 == 1 && VOTERS_MAX % 2 == 1 && VOTERS_MAX > VOTERS_DEFAULT);
 // A repair must end no more sessions than UnlinkOthers on a full account, so that an entry fits in one feed message.
 const _: () = assert!(REMINDERS_MAX <= COMPANION_LIMIT_MAX as usize + 1);

@@ -85,6 +85,7 @@ use crate::admin::backups::BackupsService;
 use crate::admin::bootstrap::BootstrapService;
 use crate::admin::listing::AccountsService;
 use crate::admin::placement::PlacementService;
+use crate::admin::regions::RegionsService;
 use crate::admin::trust::TrustService;
 use crate::events::EventsService;
 pub use crate::events::webhooks::{DeliveryFailure, FailureKind, WebhookEndpoint, WebhookSender};
@@ -204,6 +205,7 @@ pub fn frontend(
         .with_methods(server!(backups_server, BackupsService::new(shared)))
         .with_methods(server!(linking_server, LinkingService::new(shared)))
         .with_methods(server!(placement_server, PlacementService::new(shared)))
+        .with_methods(server!(regions_server, RegionsService::new(shared)))
         .with_methods(server!(trust_server, TrustService::new(shared)))
         .with_methods(server!(account_server, AccountService::new(shared, limits.reuses_deleted_ids)))
         .with_methods(server!(lifecycle_server, LifecycleService::new(shared)))

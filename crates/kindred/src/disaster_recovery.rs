@@ -80,7 +80,7 @@ pub fn recover(args: &DisasterRecoveryArgs, output: Output) -> anyhow::Result<()
     if let Some(warning) = space.warning() {
         eprintln!("warning: {warning}");
     }
-    let report = Report { config: &config, found: &found, plan: &plan, space };
+    let report = Report { config: &config, map: &map, found: &found, plan: &plan, space };
     let cluster = plan.cluster.to_string();
     let Some(accepted) = &args.accept_loss else {
         report.print_plan(output)?;
@@ -140,6 +140,7 @@ pub fn disaster_recovery_error(error: Error) -> anyhow::Error {
 
 struct Report<'a> {
     config: &'a Config,
+    map: &'a ShardMap,
     found: &'a [DataDirInfo],
     plan: &'a Plan,
     space: Space,
@@ -152,8 +153,7 @@ impl Report<'_> {
 
     /// In JSON, the metadata shard is also `directory`, because scripts may rely on that.
     fn region(&self, source: &ShardSource) -> &str {
-        let home = source.home.and_then(|home| self.config.cluster.regions.get(usize::from(home.0)));
-        home.map_or("directory", String::as_str)
+        source.home.and_then(|home| self.map.region_name(home)).unwrap_or("directory")
     }
 
     fn json(&self) -> Value {

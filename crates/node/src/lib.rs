@@ -268,6 +268,7 @@ impl Node {
                 address: options.address,
                 direct_address: options.direct_address,
                 region,
+                key_regions: vault.keks.regions(),
                 zone: options.zone,
                 probation: options.probation,
             },

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use kindred_core::crypto::canonical::Canonical;
-use kindred_core::crypto::region_keys::Purpose;
+use kindred_core::crypto::region_keys::{ANY_REGION, Purpose};
 use kindred_core::env::Env;
 use kindred_core::id::RegionKeyId;
 use kindred_wire::token::signing::{Secret, Vault};
@@ -56,6 +56,15 @@ impl Keks {
         }
         all
     }
+
+    pub(crate) fn regions(&self) -> Vec<String> {
+        self.0.keys().cloned().collect()
+    }
+
+    /// The wildcard's keys come last, so that a region can change from them to a key of its own.
+    fn of(&self, region: &str) -> impl Iterator<Item = &Kek> {
+        [self.0.get(region), self.0.get(ANY_REGION)].into_iter().flatten().flatten()
+    }
 }
 
 /// Binds a ciphertext to its purpose, region and key id, so that it cannot be substituted for another.
@@ -74,18 +83,18 @@ pub struct KekVault {
 
 impl Vault for KekVault {
     fn has_region(&self, region: &str) -> bool {
-        self.keks.0.contains_key(region)
+        self.keks.of(region).next().is_some()
     }
 
     fn generate(&self, purpose: Purpose, region: &str) -> Option<(RegionKeyId, Vec<u8>)> {
-        let kek = self.keks.0.get(region)?.first()?;
+        let kek = self.keks.of(region).next()?;
         let secret = self.env.random::<32>();
         let id = Secret::new(secret).id(purpose);
         Some((id, kek.seal(associated_data(purpose, region, &id), &secret, &self.env)))
     }
 
     fn decrypt(&self, purpose: Purpose, region: &str, id: &RegionKeyId, sealed: &[u8]) -> Option<Secret> {
-        let mut keks = self.keks.0.get(region)?.iter();
+        let mut keks = self.keks.of(region);
         let secret = Secret::new(keks.find_map(|kek| kek.open(associated_data(purpose, region, id), sealed))?);
         Some(secret).filter(|secret| secret.id(purpose) == *id)
     }
@@ -153,6 +162,16 @@ mod tests {
         let (id, sealed) = all.generate(Purpose::Token, "us").unwrap();
         assert!(all.decrypt(Purpose::Token, "us", &id, &sealed).is_some());
         assert!(eu.decrypt(Purpose::Token, "us", &id, &sealed).is_none());
+    }
+
+    #[test]
+    fn wildcard_serves_a_region_until_it_has_its_own_key() {
+        let wildcard = vault(&[("*", 7)]);
+        let both = vault(&[("*", 7), ("us", 8)]);
+        let (id, sealed) = wildcard.generate(Purpose::Token, "us").unwrap();
+        assert!(wildcard.has_region("us") && both.decrypt(Purpose::Token, "us", &id, &sealed).is_some());
+        let (id, sealed) = both.generate(Purpose::Token, "us").unwrap();
+        assert!(wildcard.decrypt(Purpose::Token, "us", &id, &sealed).is_none());
     }
 
     #[test]

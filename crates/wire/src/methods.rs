@@ -211,6 +211,7 @@ pub const METHODS: &[Method] = {
         row("/kindred.admin.v1.Linking/UpdateIncident", OPERATORS, PRIVATE, Exempt, LOGGED),
         row("/kindred.admin.v1.Placement/AbortSlotTransfer", OPERATORS, PRIVATE, Exempt, LOGGED),
         row("/kindred.admin.v1.Placement/SetReplicaPolicy", OPERATORS, PRIVATE, Exempt, LOGGED),
+        row("/kindred.admin.v1.Regions/AddRegion", OPERATORS, PRIVATE, Exempt, LOGGED),
         row("/kindred.admin.v1.Trust/AdmitMachine", OPERATORS, PRIVATE, Exempt, LOGGED),
         row("/kindred.admin.v1.Trust/AllowCertificate", OPERATORS, PRIVATE, Exempt, LOGGED),
         row("/kindred.admin.v1.Trust/GetTrust", OPERATORS, PRIVATE, Exempt, UNLOGGED),

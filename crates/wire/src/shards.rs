@@ -164,6 +164,8 @@ pub trait ClusterView: Send + Sync + 'static {
     /// The status of a shard's members as its leader sees them. `None` if the leader does not answer.
     fn shard_status(&self, shard: ShardId) -> BoxFuture<'_, Option<ShardStatus>>;
     fn local_view(&self) -> LocalView;
+    /// Whether this node or a connected peer has a key-encryption key for the region.
+    fn any_node_has_key(&self, region: &str) -> bool;
 }
 
 /// State that each node keeps in memory and shares with its peers: revocation acknowledgements and pairing health.

@@ -77,6 +77,8 @@ struct RawWorld {
     /// How long after the start of the run the cluster may be bootstrapped.
     founds_for: String,
     regions: Choice,
+    /// Whether the last node is in the first region that `region_added` adds.
+    new_region_node: bool,
     /// Number of shards in each region, not counting the metadata shard.
     shards_per_region: u32,
     snapshot_every_entries: u64,
@@ -101,6 +103,7 @@ impl Default for RawWorld {
             upgrades_from: ClusterVersion::INITIAL.0,
             founds_for: "1d".into(),
             regions: Choice::One(3),
+            new_region_node: false,
             shards_per_region: 1,
             snapshot_every_entries: 1_000,
             networks: vec![Network::Tonic, Network::Messages],
@@ -223,6 +226,11 @@ impl Scenario {
         let RawWorld { founders, networks, .. } = &scenario.world;
         anyhow::ensure!(!networks.is_empty(), "world.networks is empty; valid: tonic, messages");
         anyhow::ensure!(founders.is_within(0..=nodes), "world.founders must be between 0 and world.nodes");
+        anyhow::ensure!(
+            !scenario.world.new_region_node
+                || (founders.is_within(1..=nodes - 1) && regions.is_within(1..=REGION_NAMES.len() - 1)),
+            "world.new_region_node requires fewer founders than nodes, and room for another region"
+        );
         // turmoil cannot resolve a host's name before the host has started.
         let is_supported = founders.is_within(0..=0) || *networks == [Network::Messages];
         anyhow::ensure!(is_supported, "world.founders requires networks = [\"messages\"]");
@@ -282,6 +290,7 @@ impl Scenario {
         setup.split_above = kindred_cli::size::parse_or_off(&self.world.split_above).map_err(anyhow::Error::msg)?;
         setup.bootstrap_window = Duration::from_millis(parse_ms(&self.world.founds_for)?);
         setup.event_retention = Duration::from_millis(parse_ms(&self.world.event_retention)?);
+        setup.has_new_region_node = self.world.new_region_node;
         setup.reuses_deleted_ids = self.world.reuse_deleted_ids;
         setup.join = self.world.join.for_node();
         setup.old_release = ClusterVersion(self.world.upgrades_from);

@@ -68,6 +68,8 @@
 //! `upheavals` lists [`TopologyEvent`](crate::workload::plan::TopologyEvent)s, and `milestones` lists
 //! [`Milestone`](crate::world::Milestone)s, both in snake case. Topology events repeat during the fault phase, and each
 //! must finish within 90 s of its end. `node_replaced`, `scaled` and `home_cut` need more `nodes` than `founders`.
+//! `grown` needs one founder. With `new_region_node = true` in `[world]`, the last node is in the first region that
+//! `region_added` adds.
 //! The [drills](crate::workload::drills) are `policy_changes`, `bad_policy`, `budgets`, `trust`, `lone_fault` and
 //! `lost_writes`, with `events` also `refused_approvals`, and on `messages` also `retry_storm` and `overload`.
 //!

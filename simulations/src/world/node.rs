@@ -279,7 +279,7 @@ impl SimNode {
                 webhooks: self.webhooks.lock().clone(),
             },
             admission: setup.admission,
-            map: setup.map(),
+            map: setup.configured_map(self.index),
             keks: setup.keks(self.index, self.misconfigured.load(Ordering::Relaxed)),
             listen_gateway: format!("0.0.0.0:{GATEWAY_PORT}"),
             listen_node: format!("0.0.0.0:{NODE_PORT}"),

@@ -16,6 +16,8 @@ use crate::clock;
 
 pub const REGION_NAMES: [&str; 9] =
     ["amsterdam", "boston", "chennai", "dublin", "edmonton", "fukuoka", "geneva", "helsinki", "istanbul"];
+/// The most regions that a run adds. Each is another Raft group to simulate.
+pub const ADDED_REGIONS_MAX: usize = 2;
 pub const GATEWAY_PORT: u16 = 7400;
 pub const NODE_PORT: u16 = 7401;
 
@@ -115,6 +117,8 @@ pub struct Setup {
     pub regions: usize,
     /// Number of nodes, 1 to 27, assigned to the regions round-robin.
     pub nodes: usize,
+    /// Whether the last node is in the first region that the run adds.
+    pub has_new_region_node: bool,
     /// How many nodes bootstrap the cluster; `None` means all. The others are added explicitly.
     pub bootstrap_nodes: Option<usize>,
     /// `cluster.peers` of the next node to start.
@@ -154,6 +158,7 @@ impl Setup {
             network,
             regions: 3,
             nodes: 3,
+            has_new_region_node: false,
             bootstrap_nodes: None,
             peers: BTreeSet::new(),
             bootstrap_window: Duration::from_secs(24 * 3_600),
@@ -179,7 +184,19 @@ impl Setup {
     }
 
     pub fn region(&self, node: usize) -> &'static str {
-        REGION_NAMES[node % self.regions.clamp(1, REGION_NAMES.len())]
+        let initial = self.regions.clamp(1, REGION_NAMES.len());
+        REGION_NAMES[if self.is_in_new_region(node) { initial } else { node % initial }]
+    }
+
+    fn is_in_new_region(&self, node: usize) -> bool {
+        self.has_new_region_node && node + 1 == self.nodes
+    }
+
+    /// The initial map according to the node's configuration, which must list the node's own region.
+    pub(crate) fn configured_map(&self, node: usize) -> ShardMap {
+        let mut regions = self.region_names();
+        regions.extend(self.is_in_new_region(node).then(|| self.region(node).to_owned()));
+        ShardMap::initial(&regions, self.shards_per_region)
     }
 
     pub fn name(&self, node: usize) -> String {
@@ -212,12 +229,12 @@ impl Setup {
 
     /// The node's key-encryption keys, one per region. A misconfigured node lacks that of its own region.
     pub(crate) fn keks(&self, node: usize, is_misconfigured: bool) -> Keks {
-        let home = node % self.regions.max(1);
         let has = |region: &usize| {
             self.key_regions.get(&node).is_none_or(|regions| regions.contains(region))
-                && !(is_misconfigured && *region == home)
+                && !(is_misconfigured && REGION_NAMES[*region] == self.region(node))
         };
-        let keks: Vec<_> = (0..self.regions).filter(has).map(|region| (region, [region as u8 + 1; 32])).collect();
+        let regions = 0..REGION_NAMES.len().min(self.regions + ADDED_REGIONS_MAX);
+        let keks: Vec<_> = regions.filter(has).map(|region| (region, [region as u8 + 1; 32])).collect();
         Keks::new(keks.iter().map(|(region, kek)| (REGION_NAMES[*region], kek)))
     }
 }

@@ -6,13 +6,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use kindred_core::limits::{NODE_NAME_BYTES_MAX, NODES_MAX, SHARDS_PER_REGION_MAX};
+use kindred_core::cluster::new_region::is_valid_name;
+use kindred_core::limits::{NODE_NAME_BYTES_MAX, NODES_MAX, REGIONS_MAX, SHARDS_PER_REGION_MAX};
 use kindred_wire::token::{ISSUER_BYTES_MAX, is_valid_issuer};
 
 use super::address::Address;
 use super::{Config, Raft};
 
-const REGIONS_MAX: usize = 64;
 const WORKERS_MAX: usize = 1_024;
 /// Upper bound on `raft.election_max_ms`. A longer timeout is almost certainly a mistake.
 const ELECTION_MS_MAX: u64 = 60_000;
@@ -175,8 +175,7 @@ impl Config {
 
 /// Checks that `name` is safe to use in certificate identities, metrics and messages.
 pub fn check_name(key: &str, name: &str) -> anyhow::Result<()> {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
-    if name.is_empty() || name.len() > NODE_NAME_BYTES_MAX || !name.bytes().all(is_allowed) {
+    if !is_valid_name(name) {
         let name = name.escape_debug();
         bail!("{key}: invalid name `{name}`; use 1 to {NODE_NAME_BYTES_MAX} characters from A-Z a-z 0-9 . _ -");
     }

@@ -95,8 +95,8 @@ pub struct Config {
     #[serde(default)]
     pub admission: Admission,
     /// These keys tune the replication of every shard. Shorter timings replace a failed leader sooner, and longer ones
-    /// tolerate a slower network. A cluster with several regions has longer default timings, but only if you set none
-    /// of the three. Give every node the same timings.
+    /// tolerate a slower network. If `cluster.regions` lists several regions, the default timings are longer, but only
+    /// if you set none of the three. Give every node the same timings.
     #[serde(default)]
     pub raft: Raft,
     /// This section decides when the cluster rebuilds a failed node's replicas on other nodes.
@@ -203,8 +203,9 @@ pub struct Cluster {
     /// cannot change after the first start.
     #[serde(default)]
     pub id: Option<String>,
-    /// The names of the cluster's regions, up to 64. Every node needs the same names in the same order. The list can
-    /// never change, not even by appending a region.
+    /// The names of the cluster's regions, up to 64. The nodes of a new cluster need the same names in the same order.
+    /// Afterwards, a node's list may be shorter or longer than the cluster's, as long as it begins with the same names.
+    /// Appending a name adds no region; `kindred ctl region add` does.
     ///
     /// The order defines the region indexes.
     pub regions: Vec<String>,

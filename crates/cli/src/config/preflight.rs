@@ -110,7 +110,7 @@ impl Config {
         let file = self.cluster.key_encryption_key.display();
         let is_alone = self.other_peers().next().is_none();
         for region in self.cluster.regions.iter().filter(|region| is_alone || **region == self.node.region) {
-            if !keks.regions().contains(&region.as_str()) {
+            if !keks.has_key_for(region) {
                 warnings.push(format!(
                     "cluster.key_encryption_key: {file} has no key for region `{region}`, so this node cannot lead its \
                      shards; unless another node can, use a file with that key"

@@ -52,7 +52,7 @@ pub fn members(shard: &ShardStanding, votes: bool) -> BTreeSet<&str> {
 /// How many voters the policy asks for. A shard without a region has as many as the largest other shard.
 pub fn voters_required(shard: &ShardStanding, topology: &GetTopologyReply) -> u32 {
     let regions = topology.regions.iter().filter(|region| shard.region.is_empty() || region.region == shard.region);
-    regions.map(|region| region.voters).fold(u32::from(VOTERS_DEFAULT), u32::max)
+    regions.map(|region| region.voters).max().unwrap_or(VOTERS_DEFAULT.into())
 }
 
 /// Formats a short list: `node a`, or `shards 1, 100 and 98 more`.
@@ -128,6 +128,22 @@ pub fn lag(shard: &ShardStanding) -> Option<u64> {
 
 pub fn transfer_json(SlotTransfer { from, to, slots, moved, is_founding }: SlotTransfer) -> serde_json::Value {
     serde_json::json!({ "from": from, "to": to, "slots": slots, "moved": moved, "founding": is_founding })
+}
+
+/// Describes what the region that is being added waits for, if there is one.
+pub fn region_progress(topology: &GetTopologyReply) -> Option<String> {
+    let is_listed = |name: &str| name.is_empty() || topology.regions.iter().any(|known| known.region == name);
+    let new = || topology.shards.iter().filter(|shard| shard.slots == 0 && !is_listed(&shard.region));
+    let region = &new().next()?.region;
+    let lacks_keys = |shard: &ShardStanding| shard.members.iter().any(|it| it.node == shard.leader && it.lacks_keys);
+    let step = if let Some(shard) = topology.shards.iter().find(|shard| !has_leader(shard)) {
+        format!("waiting for a leader of shard {}", shard.shard)
+    } else if new().any(lacks_keys) {
+        "waiting for a voter that has its key-encryption key".to_owned()
+    } else {
+        "waiting for its voters, and for its keys to reach the gateways".to_owned()
+    };
+    Some(format!("adding region {region}: {step}"))
 }
 
 /// Describes how far a split or merge has got.

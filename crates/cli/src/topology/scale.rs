@@ -74,7 +74,7 @@ impl Plan {
             _ => false,
         });
         let remaining: Vec<_> = remaining.collect();
-        let needed = topology.regions.iter().map(|region| region.voters).fold(u32::from(VOTERS_DEFAULT), u32::max);
+        let needed = topology.regions.iter().map(|region| region.voters).max().unwrap_or(VOTERS_DEFAULT.into());
         if remaining.len() < needed as usize {
             return Err(Refusal::TooFewNodes(format!(
                 "shards need {needed} voters, but the number of active nodes would be {}; keep more replicas, add or \

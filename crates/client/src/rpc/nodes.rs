@@ -3,6 +3,7 @@
 use kindred_wire::pb::admin::v1 as pb;
 use kindred_wire::pb::admin::v1::admin_client::AdminClient;
 use kindred_wire::pb::admin::v1::placement_client::PlacementClient;
+use kindred_wire::pb::admin::v1::regions_client::RegionsClient;
 
 use crate::{Client, Error};
 
@@ -62,6 +63,12 @@ impl Client {
     pub async fn transfer_leader(&self, shard: u32, node: &str) -> Result<(), Error> {
         let message = pb::TransferLeaderRequest { shard, node: node.to_owned() };
         self.call(message, async |c, r| AdminClient::new(c).transfer_leader(r).await).await.map(drop)
+    }
+
+    /// Starts adding a region, unless the cluster has it. [`Self::topology`] lists the region once it serves.
+    pub async fn add_region(&self, name: &str) -> Result<(), Error> {
+        let message = pb::AddRegionRequest { region: name.to_owned() };
+        self.call(message, async |c, r| RegionsClient::new(c).add_region(r).await).await.map(drop)
     }
 
     /// Sets the failure domain to tolerate and the number of voters for a region's shards.

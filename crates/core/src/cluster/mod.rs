@@ -6,6 +6,7 @@ pub mod balance;
 pub mod features;
 pub mod instance;
 pub mod membership;
+pub mod new_region;
 pub mod placement;
 pub mod registry;
 pub mod settings;

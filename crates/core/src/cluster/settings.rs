@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use crate::cluster::shard_map::ShardMap;
+use crate::limits::{NODES_MAX, SHARDS_PER_REGION_MAX};
 
 /// The key of the cluster id, which device proofs cover.
 pub const CLUSTER_ID: &str = "cluster.id";
-/// The key of the list of region names.
+/// The key of the list of region names. Nodes record and compare only those with which the cluster was created.
 pub const REGIONS: &str = "cluster.regions";
 /// The key of the number of shards with which each region starts.
 pub const SHARDS_PER_REGION: &str = "cluster.shards_per_region";
@@ -18,6 +19,10 @@ pub const STATUS_LISTS: &str = "tokens.status_lists";
 pub const ENABLED_FEATURES: &str = "[upgrade]";
 /// Recorded when an upgrade from cluster version 1 is finalized. No node configures it.
 pub const UPGRADED_FROM: &str = "cluster.upgraded_from_version";
+/// The regions that were added to the running cluster, which the registry copies from the shard map.
+pub const ADDED_REGIONS: &str = "cluster.added_regions";
+/// Recorded by the restore or recovery of a cluster that has never had a second node.
+pub const RESTORED_SINGLE_NODE: &str = "cluster.restored_single_node";
 
 /// Settings that determine where data is stored and what devices sign. They never change.
 pub const FIXED: [&str; 3] = [CLUSTER_ID, REGIONS, SHARDS_PER_REGION];
@@ -39,8 +44,31 @@ pub struct Difference<'a> {
 impl Settings {
     /// The settings from which an initial shard map is derived.
     pub fn of_map(map: &ShardMap) -> Self {
-        let regions: Vec<_> = map.regions.iter().map(|region| region.name.as_str()).collect();
+        let regions: Vec<_> = map.region_names().take(map.initial_regions()).collect();
         Self::default().with(REGIONS, regions.join(", ")).with(SHARDS_PER_REGION, map.initial_per_region)
+    }
+
+    /// The inverse of [`Self::of_map`]. `None` if a setting is missing or out of range.
+    pub fn initial_map(&self) -> Option<ShardMap> {
+        let regions: Vec<_> = self.list(REGIONS).take(NODES_MAX + 1).map(str::to_owned).collect();
+        let shards = self.0.get(SHARDS_PER_REGION)?.parse().ok()?;
+        let is_valid = (1..=NODES_MAX).contains(&regions.len()) && (1..=SHARDS_PER_REGION_MAX).contains(&shards);
+        is_valid.then(|| ShardMap::initial(&regions, shards))
+    }
+
+    /// The names in a setting that is a list.
+    pub fn list(&self, key: &str) -> impl Iterator<Item = &str> {
+        self.0.get(key).into_iter().flat_map(|names| names.split(", "))
+    }
+
+    /// These configured settings with the regions that the cluster has `recorded`, if one list begins with the other.
+    #[must_use]
+    pub fn with_regions_of(self, recorded: &Self) -> Self {
+        let agrees = self.list(REGIONS).zip(recorded.list(REGIONS)).all(|(own, other)| own == other);
+        match recorded.0.get(REGIONS) {
+            Some(regions) if agrees => self.with(REGIONS, regions),
+            _ => self,
+        }
     }
 
     pub fn with(mut self, key: &str, value: impl ToString) -> Self {

@@ -1,10 +1,11 @@
 //! The assignment of slots to shards. The initial map comes from the configuration. Each later map is derived from its
-//! predecessor by a function in this module; see [`crate::migration::slots`].
+//! predecessor by a function in this module or in [`crate::cluster::new_region`]; see [`crate::migration::slots`].
 
 use crate::account::event_log::EventPosition;
+use crate::cluster::new_region::NewRegion;
 use crate::cluster::slots::Slots;
 use crate::id::{AccountId, RegionIndex, ShardId, Slot, TicketId};
-use crate::limits::{NODES_PER_DIRECTORY_SHARD, REMOVED_LOGS_KEPT, SHARDS_PER_REGION_MAX};
+use crate::limits::{NODES_PER_DIRECTORY_SHARD, REGIONS_MAX, REMOVED_LOGS_KEPT, SHARDS_PER_REGION_MAX};
 use crate::migration::abort::Leftovers;
 
 /// Epoch of the initial map.
@@ -33,6 +34,10 @@ pub struct ShardMap {
     pub leftovers: Vec<Leftovers>,
     /// The last batch of events of each removed shard that had any, oldest first.
     pub removed_logs: Vec<(ShardId, EventPosition)>,
+    /// How many of the last `regions` were added to the running cluster.
+    pub added_regions: u32,
+    /// The region that is being added. No slots migrate meanwhile.
+    pub new_region: Option<NewRegion>,
 }
 
 /// One region's part of the shard map.
@@ -44,7 +49,16 @@ pub struct RegionShards {
     pub shards: Vec<(ShardId, Slots)>,
 }
 
-/// Why a split or merge is invalid.
+impl RegionShards {
+    /// A region as it starts: `count` shards with ids from `first` on, and equal shares of the slots.
+    pub(super) fn initial(name: &str, first: ShardId, count: u32) -> Self {
+        let slots = |at| (0..Slot::COUNT).map(Slot).filter(|slot| initial_position(count, *slot) == at).collect();
+        let shards = (0..count).map(|at| (ShardId(first.0.saturating_add(at)), slots(at))).collect();
+        Self { name: name.to_owned(), shards }
+    }
+}
+
+/// Why a split, a merge or the addition of a region is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReshardError {
     #[error("slots are migrating from shard {0} to shard {1}; wait for that to finish")]
@@ -63,18 +77,18 @@ pub enum ReshardError {
     MetadataShard,
     #[error("the first shard of a region cannot be removed; merge the other shard into it")]
     FirstShard,
+    #[error("a region is being added; wait for that to finish")]
+    AddingRegion,
+    #[error("a cluster can have at most {REGIONS_MAX} regions")]
+    TooManyRegions,
 }
 
 impl ShardMap {
     /// The initial map: `shards_per_region` shards in each region, and the metadata shard (id 1) with the whole account
     /// directory. The ids of region `r` start at `max(100, shards_per_region) * (r + 1)`.
     pub fn initial(regions: &[String], shards_per_region: u32) -> Self {
-        let first = |region, slot| initial_owner(shards_per_region, RegionIndex(region), slot);
-        let of_region = |(region, name): (u16, &String)| {
-            let ids = (first(region, Slot(0)).0..).take(shards_per_region as usize).map(ShardId);
-            let slots = |id| (0..Slot::COUNT).map(Slot).filter(|slot| first(region, *slot) == id).collect();
-            RegionShards { name: name.clone(), shards: ids.map(|id| (id, slots(id))).collect() }
-        };
+        let first = |region| initial_owner(shards_per_region, RegionIndex(region), Slot(0));
+        let of_region = |(region, name): (u16, &String)| RegionShards::initial(name, first(region), shards_per_region);
         let regions: Vec<_> = (0..).zip(regions).map(of_region).collect();
         let next_ids = regions.iter().flat_map(|region| &region.shards).map(|(id, _)| id.0 + 1);
         Self {
@@ -87,7 +101,22 @@ impl ShardMap {
             transfer: None,
             leftovers: Vec::new(),
             removed_logs: Vec::new(),
+            added_regions: 0,
+            new_region: None,
         }
+    }
+
+    /// The initial map, and each added region as it began to serve. It stands in for the map of a shard that has
+    /// logged none.
+    #[must_use]
+    pub fn unsplit(&self) -> Self {
+        let (initial, added) = self.regions.split_at(self.initial_regions());
+        let names: Vec<_> = initial.iter().map(|region| region.name.clone()).collect();
+        let mut map = Self { added_regions: self.added_regions, ..Self::initial(&names, self.initial_per_region) };
+        map.regions.extend(added.iter().filter_map(|region| {
+            Some(RegionShards::initial(&region.name, region.shards.first()?.0, self.initial_per_region))
+        }));
+        map
     }
 
     /// Owner of `slot` in `region`; `None` for an unknown region or a slot out of range.
@@ -105,15 +134,16 @@ impl ShardMap {
         }
     }
 
-    /// Owner of the account under the initial map.
-    pub fn initial_account_owner(&self, home: RegionIndex, account: &AccountId) -> ShardId {
-        initial_owner(self.initial_per_region, home, account.slot())
+    /// Owner of the account when its region began. `None` for an unknown region.
+    pub fn initial_account_owner(&self, home: RegionIndex, account: &AccountId) -> Option<ShardId> {
+        let position = initial_position(self.initial_per_region, account.slot());
+        self.first_shard(home).map(|first| ShardId(first.0 + position))
     }
 
-    /// Whether the shard is from the initial map, rather than created by a split.
+    /// Whether the shard is as old as its region or as the cluster, rather than created by a split.
     pub fn is_initial(&self, shard: ShardId) -> bool {
-        let last = RegionIndex(u16::try_from(self.regions.len().saturating_sub(1)).unwrap_or(u16::MAX));
-        shard <= initial_owner(self.initial_per_region, last, Slot(Slot::COUNT - 1))
+        let mut offsets = self.regions.iter().filter_map(|region| shard.0.checked_sub(region.shards.first()?.0.0));
+        self.is_metadata(shard) || offsets.any(|offset| offset < self.initial_per_region)
     }
 
     /// The shard with the node registry, the keys and this map. `None` only in a damaged map.
@@ -210,11 +240,26 @@ impl ShardMap {
         all
     }
 
-    /// The shards that every node hosts: [`Self::shards`] plus one that is being bootstrapped.
+    /// The shards that every node hosts: [`Self::shards`] plus [`Self::new_shards`].
     pub fn hosted(&self) -> Vec<(ShardId, Option<RegionIndex>)> {
         let mut all = self.shards();
-        all.extend(self.bootstrapping().map(|transfer| (transfer.to, self.home(transfer.from))));
+        all.extend(self.new_shards());
         all
+    }
+
+    /// The shards of a split or of a new region that do not serve yet, in id order, with their regions.
+    pub fn new_shards(&self) -> impl Iterator<Item = (ShardId, Option<RegionIndex>)> {
+        let of_split = self.bootstrapping().map(|transfer| (transfer.to, self.home(transfer.from)));
+        of_split.into_iter().chain(self.new_region_shards().map(|shard| (shard, Some(self.next_region()))))
+    }
+
+    /// Those of [`Self::new_shards`] for which a replica has been chosen to bootstrap them, with that replica's id.
+    pub fn bootstrap_replicas(&self) -> Vec<(ShardId, u64)> {
+        match (self.transfer, &self.new_region) {
+            (Some(SlotMigration { to, stage: Stage::Bootstrapping(replica), .. }), _) => vec![(to, replica)],
+            (_, Some(new)) => self.new_region_shards().zip(new.bootstrap_replicas.iter().copied()).collect(),
+            _ => Vec::new(),
+        }
     }
 
     /// The shards, in all regions, that may have held an account of this shard; empty for a directory shard.
@@ -271,7 +316,7 @@ impl ShardMap {
         if home != other || from == to {
             return Err(ReshardError::InvalidTarget);
         }
-        if home.is_some_and(|home| from == initial_owner(self.initial_per_region, home, Slot(0))) {
+        if home.and_then(|home| self.first_shard(home)) == Some(from) {
             return Err(ReshardError::FirstShard);
         }
         Ok(self.next(Some(SlotMigration { from, to, slots, start_epoch: self.epoch + 1, stage: Stage::Moving })))
@@ -346,10 +391,16 @@ impl ShardMap {
         self
     }
 
-    fn idle_shard(&self, shard: ShardId) -> Result<(Option<RegionIndex>, Slots), ReshardError> {
-        if let Some(SlotMigration { from, to, .. }) = self.transfer {
-            return Err(ReshardError::Busy(from, to));
+    pub(super) fn require_idle(&self) -> Result<(), ReshardError> {
+        match self.transfer {
+            Some(SlotMigration { from, to, .. }) => Err(ReshardError::Busy(from, to)),
+            None if self.new_region.is_some() => Err(ReshardError::AddingRegion),
+            None => Ok(()),
         }
+    }
+
+    fn idle_shard(&self, shard: ShardId) -> Result<(Option<RegionIndex>, Slots), ReshardError> {
+        self.require_idle()?;
         if self.needs_cleanup(shard) {
             return Err(ReshardError::Leftovers(shard));
         }
@@ -363,8 +414,11 @@ impl ShardMap {
 }
 
 fn initial_owner(per_region: u32, region: RegionIndex, slot: Slot) -> ShardId {
-    let within = u32::from(slot.0) * per_region / u32::from(Slot::COUNT);
-    ShardId(per_region.max(100) * (u32::from(region.0) + 1) + within)
+    ShardId(per_region.max(100) * (u32::from(region.0) + 1) + initial_position(per_region, slot))
+}
+
+fn initial_position(per_region: u32, slot: Slot) -> u32 {
+    u32::from(slot.0) * per_region / u32::from(Slot::COUNT)
 }
 
 /// A slot migration in progress.

@@ -69,6 +69,10 @@ impl ClusterVersion {
     pub const UNBOUND_CODES: Self = Self(4);
     /// Stores the admitted machines and the refused certificates.
     pub const TRUST: Self = Self(4);
+    /// Lets a policy ask for one voter.
+    pub const SINGLE_VOTER: Self = Self(4);
+    /// Adds regions to a running cluster.
+    pub const ADDED_REGIONS: Self = Self(4);
     /// The highest version that this build supports.
     pub const LATEST: Self = Self(4);
 }

@@ -17,6 +17,9 @@ use crate::limits::{
 };
 use crate::mutant;
 
+/// In place of a region's name, marks the key-encryption key of every region that has none of its own.
+pub const ANY_REGION: &str = "*";
+
 /// What a region's key is used for. Each purpose has its own keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Purpose {

@@ -54,6 +54,9 @@ pub enum SlotMigrationStep {
     /// Source: ends the migration that began at `start_epoch`, at whichever epoch it has reached
     /// ([`crate::migration::abort`]). The metadata shard writes the map again.
     Abort { start_epoch: u64 },
+    /// A shard of a new region, before its first session: takes over the metadata shard's time and repair window. No
+    /// account that moves here could otherwise be older than the shard, or be repaired after a disaster recovery.
+    InheritClock { time_ms: u64, recovered_ms: u64 },
 }
 
 impl SlotBatch {
@@ -64,7 +67,7 @@ impl SlotBatch {
 }
 
 impl ShardMap {
-    /// The latest map in the shard's log; `None` if no split or merge has involved the shard.
+    /// The latest map in the shard's log; `None` if it has logged none.
     pub fn of(view: &dyn View) -> Result<Option<Self>, ReadError> {
         Ok(record!(Map, view.get(&Key::Map)?).map(|boxed| *boxed))
     }

@@ -385,6 +385,8 @@ fn of_registry(step: &RegistryStep) -> Properties<'static> {
     match step {
         RegistryStep::Announce { .. } | RegistryStep::FinishDecommission { .. } =>
             row(Shard, Idempotent, A::Bookkeeping, Signer::None, V::INITIAL, Urgent, BASE),
+        RegistryStep::Policy { policy, .. } if policy.voters == 1 =>
+            row(Shard, Idempotent, A::PlaceNodes, Signer::None, V::SINGLE_VOTER, Urgent, BASE),
         RegistryStep::SetState { .. } | RegistryStep::Policy { .. } | RegistryStep::Place { .. } =>
             row(Shard, Idempotent, A::PlaceNodes, Signer::None, V::INITIAL, Urgent, BASE),
         // This step raises the version, so its proposer checks the members instead.
@@ -432,6 +434,7 @@ fn of_slot_migration(step: &SlotMigrationStep) -> Properties<'static> {
     match step {
         SlotMigrationStep::Decide(map) => {
             let version = if map.is_directory_partitioned() { V::PARTITIONED_DIRECTORY } else { V::INITIAL };
+            let version = if map.has_gained_regions() { V::ADDED_REGIONS } else { version };
             let urgency = if map.transfer.is_none() { Urgent } else { Routine };
             row(Shard, Idempotent, A::Bookkeeping, Signer::None, version, urgency, BASE)
         }
@@ -451,6 +454,8 @@ fn of_slot_migration(step: &SlotMigrationStep) -> Properties<'static> {
             row(Shard, Idempotent, A::Bookkeeping, Signer::None, V::INITIAL, Urgent, BASE + 200 * keys.len()),
         SlotMigrationStep::Abort { .. } =>
             row(Shard, Idempotent, A::Bookkeeping, Signer::None, V::SLOT_MIGRATION_ABORT, Urgent, BASE),
+        SlotMigrationStep::InheritClock { .. } =>
+            row(Shard, Idempotent, A::Bookkeeping, Signer::None, V::ADDED_REGIONS, Routine, BASE),
     }
 }
 

@@ -8,6 +8,7 @@ pub(crate) mod listing;
 mod nodes;
 pub(crate) mod placement;
 mod region_keys;
+pub(crate) mod regions;
 mod slot_migration;
 mod sweep;
 mod topology;

@@ -102,7 +102,7 @@ pub(super) fn balance(
     let is_placed = |shard: ShardId| {
         statuses.contains_key(&shard) && (map.is_metadata(shard) || registry.assignments.contains_key(&shard))
     };
-    let is_idle = moving.is_empty() && planned.is_empty() && map.transfer.is_none();
+    let is_idle = moving.is_empty() && planned.is_empty() && map.transfer.is_none() && map.new_region.is_none();
     let is_balanced = is_idle && !is_paused && map.hosted().into_iter().all(|(shard, _)| is_placed(shard));
     Some(pb::Balance { is_balanced, moving, planned })
 }

@@ -45,7 +45,7 @@ impl Cursor {
     pub(super) fn at(since_ms: u64, shards: &dyn Shards) -> Self {
         let cluster = cluster_of(shards);
         let map = shards.map();
-        let first_new_shard = Some(map.bootstrapping().map_or(map.next_shard, |split| split.to).0);
+        let first_new_shard = Some(map.new_shards().next().map_or(map.next_shard, |(shard, _)| shard).0);
         Self { cluster, since_ms, positions: BTreeMap::new(), first_new_shard, incarnation: 0 }
     }
 

@@ -23,7 +23,7 @@ use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::expected::one_of;
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::{Consistency, ReadResult, ShardError, Shards};
-use kindred_wire::status::Failure;
+use kindred_wire::status::{Failure, WHY};
 
 use crate::admission::Admission;
 use crate::request::reply::{invalid, unexpected};
@@ -52,22 +52,30 @@ impl ShardRouter {
 
     /// Returns a region's name, or an empty string if it is not in the shard map.
     pub(crate) fn region_name(&self, region: RegionIndex) -> String {
-        let map = self.shards().map();
-        map.regions.get(usize::from(region.0)).map(|r| r.name.clone()).unwrap_or_default()
+        self.shards().map().region_name(region).unwrap_or_default().to_owned()
     }
 
     /// Looks up the region that `field` names. The failure lists the valid names.
     pub(crate) fn known_region(&self, name: &str, field: &'static str) -> Result<RegionIndex, Failure> {
         let map = self.shards().map();
+        if map.new_region.as_ref().is_some_and(|new| new.name == name) {
+            return Err(region_not_serving());
+        }
         map.region(name).ok_or_else(|| invalid(field).expecting(one_of(map.regions.iter().map(|region| &region.name))))
     }
 
     pub(crate) fn ticket_shard(&self, ticket: &TicketId) -> Result<ShardId, Failure> {
-        self.shards().map().ticket(ticket).ok_or_else(|| Failure::new(Reason::TicketNotFound))
+        let map = self.shards().map();
+        map.ticket(ticket).ok_or_else(|| {
+            let region = ticket.region();
+            let is_new =
+                region >= map.next_region() && (map.region_name(region).is_some() || region == self.shards().region());
+            if is_new { region_not_serving() } else { Failure::new(Reason::TicketNotFound) }
+        })
     }
 
     pub(crate) fn account_shard(&self, home: RegionIndex, account: &AccountId) -> Result<ShardId, Failure> {
-        self.shards().map().account(home, account).ok_or_else(|| Failure::new(Reason::AccountNotFound))
+        self.shards().map().account(home, account).ok_or_else(region_not_serving)
     }
 
     /// A request id for a command that no caller will retry.
@@ -122,6 +130,11 @@ impl ShardRouter {
     }
 }
 
+/// Other nodes may know that the region serves, so this says nothing about its accounts and tickets.
+fn region_not_serving() -> Failure {
+    Failure::new(Reason::ShardUnavailable).with(WHY, "the region is still being added; try again")
+}
+
 /// Queries this node's replica or else the nearest one, however stale it is. It needs no leader.
 /// `None` decides nothing.
 pub(crate) async fn query_nearest(shards: &dyn Shards, shard: ShardId, query: Query) -> Option<ReadResult> {
@@ -132,10 +145,10 @@ pub(crate) async fn query_nearest(shards: &dyn Shards, shard: ShardId, query: Qu
     }
 }
 
-/// Validates the requested shards. An empty list means all shards that hold sessions.
+/// Validates the requested shards. An empty list means all shards that hold sessions, or are about to.
 pub(crate) fn subscribed_shards(router: &ShardRouter, requested: &[u32]) -> Result<BTreeSet<ShardId>, Failure> {
     let map = router.shards().map();
-    let all: BTreeSet<_> = map.shards().into_iter().filter(|(_, region)| region.is_some()).map(|(id, _)| id).collect();
+    let all: BTreeSet<_> = map.feed_shards().collect();
     if requested.is_empty() {
         return Ok(all);
     }

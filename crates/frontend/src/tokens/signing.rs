@@ -284,7 +284,11 @@ impl TokenSigner {
         let cluster = self.shards.cluster().ok_or_else(unavailable)?;
         let issuer = self.issuer.clone().unwrap_or_else(|| format!("https://{cluster}.kindred.invalid"));
         let map = self.shards.map();
-        let name = |region: RegionIndex| map.regions.get(usize::from(region.0)).map(|r| r.name.clone());
+        let name = |region: RegionIndex| map.region_name(region).map(str::to_owned);
+        // Gateways would keep a set without a new region's keys until the next version.
+        if keys.keys.iter().any(|key| map.region_name(key.region).is_none()) {
+            return Err(unavailable());
+        }
         let token_keys = || keys.keys.iter().filter(|key| key.purpose == Purpose::Token);
         let named = token_keys().filter_map(|key| Some((name(key.region)?, key.id)));
         let set = KeySet::new(issuer, self.shards.instance().key_set_version(keys.version), named);

@@ -66,7 +66,7 @@ enum Command {
     /// node_unreachable, node_catching_up, nodes_missing, voters_missing, membership_changing, node_leaving, forming,
     /// short_of_disk and settings_differ. A healthy cluster can have the notices node_drained, node_crash_looping,
     /// zone_loss_not_survived, region_loss_not_survived, timings_differ, upgrade_pending, rebalancing, resharding,
-    /// incident_open, rollout_halted, clocks_differ, gateway_missing, gateway_silent, gateways_differ,
+    /// region_adding, incident_open, rollout_halted, clocks_differ, gateway_missing, gateway_silent, gateways_differ,
     /// gateway_name_shared, gateway_certificate, gateway_clock, users_unknown, fault_open and users_affected. The last
     /// two report an open fault that may affect users, and one that does. Every notice leaves the exit code 0.
     ///
@@ -140,7 +140,7 @@ enum Command {
     /// List, move, split or merge shards, or transfer their leadership.
     #[command(subcommand)]
     Shard(shards::Command),
-    /// Show or set each region's replica placement policy.
+    /// Add a region, or show or set each region's replica placement policy.
     #[command(subcommand)]
     Region(shards::RegionCommand),
     /// Show or change the settings that all nodes must share.

@@ -1,23 +1,27 @@
 //! `kindred ctl shard` and `kindred ctl region`: shard placement, splits and merges.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use kindred_cli::connect::RpcContext as _;
 use kindred_cli::output::{self, Exit, Output, table};
 use kindred_cli::records::json_list;
 use kindred_cli::topology::balance::{is_queued, pending_move};
 use kindred_cli::topology::{
-    Tolerance, has_leader, join_names, lag, members, pending_change, progress, quorum, region_or_kind, shard_kind,
-    size, transfer_json, voters,
+    Tolerance, has_leader, join_names, lag, members, pending_change, progress, quorum, region_or_kind, region_progress,
+    shard_kind, size, transfer_json, voters,
 };
 use kindred_client::Client;
 use kindred_core::limits::LEARNERS_MAX;
 use kindred_wire::pb::admin::v1::{
-    GetTopologyReply, MemberStanding, RegionStanding, ShardAssignment, ShardStanding, Survival,
+    GetTopologyReply, MemberStanding, NodeState, RegionStanding, ShardAssignment, ShardStanding, Survival,
 };
 use serde_json::{Value, json};
 
 use super::nodes::{ClusterStatus, WaitArgs, or_dash, topology};
+use super::status::is_unavailable;
+
+const BUSY_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
@@ -83,6 +87,16 @@ pub(super) enum RegionCommand {
     ///
     /// In JSON, `learners` is null for the default.
     List,
+    /// Add a region with its shards and keys, and wait until it serves. Safe to repeat.
+    ///
+    /// The nodes' key file needs a key for the region, or one for `*`. The region needs no node of its own yet. It can
+    /// never be renamed or removed.
+    Add {
+        /// Region name.
+        region: String,
+        #[command(flatten)]
+        wait_args: WaitArgs,
+    },
     /// Change a region's placement policy.
     Set {
         /// Region name.
@@ -90,7 +104,7 @@ pub(super) enum RegionCommand {
         /// Failure domain whose loss the shards must survive. Unchanged if omitted.
         #[arg(long, value_enum)]
         survives: Option<FailureDomain>,
-        /// Voters per shard, 3 or 5. Unchanged if omitted.
+        /// Voters per shard: 1, 3 or 5. With 1, a shard tolerates no failure. Unchanged if omitted.
         #[arg(long)]
         voters: Option<u32>,
         /// Non-voting replicas per shard: 0 to 8, or `default` for one in each region without a voter. Unchanged if
@@ -181,6 +195,9 @@ async fn abort(client: &Client, wait_args: WaitArgs, output: Output) -> anyhow::
 }
 
 pub(super) async fn run_region(client: &Client, command: RegionCommand, output: Output) -> anyhow::Result<()> {
+    if let RegionCommand::Add { region, wait_args } = &command {
+        return add_region(client, region, *wait_args, output).await;
+    }
     let RegionCommand::Set { region, survives, voters, learners, confined, wait_args } = command else {
         return list_regions(&ClusterStatus::get(client).await?.topology, |_| true, output);
     };
@@ -202,10 +219,34 @@ pub(super) async fn run_region(client: &Client, command: RegionCommand, output: 
         is_confined: confined.unwrap_or(known.is_confined),
     };
     set_policies(client, known, &wanted).await?;
+    let nodes = before.nodes.iter().filter(|node| node.state() == NodeState::Active).count();
+    if wanted.voters == 1 && known.voters > 1 && nodes > 1 {
+        eprintln!(
+            "warning: the cluster has {nodes} nodes, but with one voter the failure of a single node stops the shards \
+             of {region}, and can lose their latest writes. Set --voters 3 on three or more nodes."
+        );
+    }
     // Also wait for the shards without a region, which have as many voters as the largest shard.
     let is_selected = |shard: &ShardStanding| shard.region == region || shard.region.is_empty();
     let after = wait_args.wait(client, |topology| remaining_work(topology, is_selected)).await?;
     list_regions(&after, |known| known.region == region, output)
+}
+
+async fn add_region(client: &Client, region: &str, wait_args: WaitArgs, output: Output) -> anyhow::Result<()> {
+    // The shard map has one change at a time, and the cluster starts splits by itself.
+    let other_change = |now: &GetTopologyReply| now.transfer.map(progress).or_else(|| region_progress(now));
+    while let Err(error) = client.add_region(region).await.rpc_context("add") {
+        if !is_unavailable(&error) || other_change(&wait_args.wait(client, other_change).await?).is_some() {
+            return Err(error);
+        }
+        eprintln!("{error:#}");
+        tokio::time::sleep(BUSY_RETRY_INTERVAL).await;
+    }
+    let remaining = |now: &GetTopologyReply| {
+        let serves = now.regions.iter().any(|known| known.region == region);
+        (!serves).then(|| region_progress(now).unwrap_or_else(|| format!("adding region {region}")))
+    };
+    list_regions(&wait_args.wait(client, remaining).await?, |known| known.region == region, output)
 }
 
 /// Changes the voter policy and the replica policy, which are separate calls.

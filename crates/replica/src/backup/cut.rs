@@ -202,10 +202,8 @@ async fn read_index(shards: &dyn ShardData, shard: ShardId) -> Result<u64, CutEr
 
 /// Checks that a restore finds every slot complete, and with it every released account.
 fn check_slots(map: &ShardMap, cut: &[FrozenShard]) -> Result<(), CutError> {
-    let regions: Vec<_> = map.regions.iter().map(|region| region.name.clone()).collect();
     let maps = cut.iter().map(|frozen| Ok((frozen.source.shard, frozen.map()?))).collect::<Result<CutMaps, Error>>()?;
-    let first = ShardMap::initial(&regions, map.initial_per_region);
-    let (_, owners) = slot_owners(&first, &maps).map_err(CutError::Migrating)?;
+    let (_, owners) = slot_owners(&map.unsplit(), &maps).map_err(CutError::Migrating)?;
     for FrozenShard { source: Source { shard, .. }, summary } in cut {
         let released_from: Slots = summary.released_from.iter().copied().map(Slot).collect();
         if !released_from.without(&owners.get(shard).copied().unwrap_or_default()).is_empty() {

@@ -10,7 +10,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kindred_core::cluster::shard_map::RegionShards;
 use kindred_core::crypto::region_keys::{KeyStep, RegionKeys};
 use kindred_core::limits::TICK_INTERVAL_MS;
 use kindred_core::state_machine::command::Command;
@@ -41,8 +40,7 @@ impl KeyManager {
         loop {
             let keys = self.read().await;
             self.keyring.load(&keys);
-            let leads =
-                |entry: &RegionShards| entry.shards.first().is_some_and(|(shard, _)| self.running.leads(*shard));
+            let leads = |shard| self.running.leads(shard);
             let steps = self.keyring.generate_missing(&keys, leads).into_iter().chain(self.due_rotation());
             let done = futures::future::join_all(steps.map(|step| self.propose(step)));
             // A failed step is retried in the next iteration.

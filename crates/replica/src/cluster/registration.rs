@@ -99,12 +99,14 @@ impl Registration {
                     failed_polls = 0;
                     self.update_rejection();
                 }
-                self.announce_to_wiped_peers().await;
+                if self.node.is_region_known() {
+                    self.announce_to_wiped_peers().await;
+                }
             }
             // A node that returns after a decommission is no shard's member, so no leader contacts it, and its registry
             // may lack the leader or list it as gone. The reply to an announcement has the current peers.
             let needs_peers = failed_polls % LOOKUP_AFTER_POLLS == LOOKUP_AFTER_POLLS - 1;
-            let is_due = needs_peers || !self.is_up_to_date();
+            let is_due = self.node.is_region_known() && (needs_peers || !self.is_up_to_date());
             let is_announced = self.identity.cluster().is_some() && is_due && self.announce().await;
             sleep(if is_announced { ANNOUNCE_COOLDOWN } else { POLL_INTERVAL }).await;
         }
@@ -214,7 +216,7 @@ impl Registration {
         let announcement = Announcement::decode(payload)?;
         let Node { address, site, .. } = &announcement.1;
         let is_valid = (1..=ADDRESS_BYTES_MAX).contains(&address.len())
-            && usize::from(site.region.0) < self.shard_map.latest().regions.len();
+            && self.shard_map.latest().region_name(site.region).is_some();
         if announcement.0 != caller || !is_valid {
             return Err(Failure::Refused.into());
         }

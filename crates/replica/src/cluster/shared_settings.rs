@@ -33,6 +33,7 @@ use crate::state::AppliedMeta;
 use crate::state::meta::read_meta;
 use crate::state::shard_map::SharedShardMap;
 use crate::state::stored::stored_shards;
+use crate::transport::reports::Reports;
 
 /// Poll interval until the node has compared its settings with the registry, which it needs in order to be ready.
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -54,8 +55,12 @@ pub fn check_data_dir(
     if stored.name != name {
         return Err(Error::ForeignDataDir { owner: stored.name, name: name.to_owned() });
     }
-    if let Some(conflict) = settings.conflict(&stored.format.settings) {
+    let recorded = &stored.format.settings;
+    if let Some(conflict) = settings.clone().with_regions_of(recorded).conflict(recorded) {
         return Err(Error::SettingChanged(conflict.describe("in the configuration", "in the data directory")));
+    }
+    if !recorded.0.is_empty() {
+        return Ok(());
     }
     // Cluster version 1 records no settings, but the stored shards show if the configuration has lost some.
     let is_configured = |shard| map.hosted().iter().any(|(id, _)| *id == shard);
@@ -83,11 +88,13 @@ pub fn stored_differences(
     let view = StateView::new(engine, shard, applied.generation);
     let mut found = Vec::new();
     if let Some(Record::Registry(registry)) = view.get(&Key::Registry)? {
+        let settings = settings.clone().with_regions_of(&registry.settings);
         let differences = settings.differences(&registry.settings);
         found.extend(differences.map(|difference| difference.describe("in the configuration", "in the cluster")));
     }
     if let Some(Record::RegionKeys(keys)) = view.get(&Key::RegionKeys)? {
-        let keyring = Keyring::new(vault, Arc::new(map.clone()));
+        let latest = ShardMap::of(&view)?.filter(ShardMap::has_gained_regions).unwrap_or_else(|| map.clone());
+        let keyring = Keyring::new(vault, SharedShardMap::new(latest));
         keyring.load(&keys);
         found.extend(keyring.undecryptable_reason());
     }
@@ -168,8 +175,7 @@ pub(crate) struct SettingsSync {
     pub(crate) registry: Arc<RegistryCache>,
     pub(crate) router: Arc<Router>,
     pub(crate) settings_check: Arc<SettingsCheck>,
-    /// This node's values.
-    pub(crate) settings: Settings,
+    pub(crate) reports: Arc<Reports>,
 }
 
 impl SettingsSync {
@@ -181,13 +187,14 @@ impl SettingsSync {
             let own = self.identity.cluster_version();
             let format = DataFormat { version: registry.cluster_version, settings: registry.settings.of_data_dir() };
             if self.identity.is_behind(&format) {
+                self.reports.adopt_regions(&format.settings);
                 self.record_version(format).await;
             } else if registry.cluster_version < own && is_current {
                 self.publish_version(own).await;
             }
             // A stale registry could hold an earlier value.
             if is_current && registry.cluster_version >= own {
-                self.settings_check.update(&self.settings, &registry.settings);
+                self.settings_check.update(&self.reports.settings(), &registry.settings);
             }
             let is_known = *self.settings_check.0.lock() != Agreement::Unknown;
             mutant!(crate::mutants::panic_on_stale_registry(is_known, is_current));
@@ -206,7 +213,7 @@ impl SettingsSync {
     async fn publish_version(&self, version: ClusterVersion) {
         let Some(metadata) = self.shard_map.latest().metadata_shard() else { return };
         let mut settings = self.identity.recorded_settings();
-        settings.0.extend(self.settings.recorded().0);
+        settings.0.extend(self.reports.settings().recorded().0);
         let step = RegistryStep::Finalize { version, settings };
         let _ = timeout(STEP_TIMEOUT, self.router.submit(metadata, internal_submission(Command::Registry(step)))).await;
     }
@@ -250,6 +257,7 @@ mod tests {
         let latest = ClusterVersion::LATEST.0;
         let same = map(&["eu", "us"], 2);
         assert_eq!((check(1, &same), check(latest, &same)), (Ok(()), Ok(())));
+        assert_eq!([map(&["eu"], 2), map(&["eu", "us", "ap"], 2)].map(|map| check(latest, &map)), [Ok(()), Ok(())]);
         for (version, configured, expected) in [
             (latest + 1, same, "too old for the data directory"),
             (

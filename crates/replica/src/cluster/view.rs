@@ -10,6 +10,7 @@ use kindred_core::cluster::instance::Instance;
 use kindred_core::cluster::membership::{Member, ShardStatus};
 use kindred_core::cluster::registry::Registry;
 use kindred_core::cluster::version::ClusterVersion;
+use kindred_core::crypto::region_keys::ANY_REGION;
 use kindred_core::id::{ClusterId, ShardId};
 use kindred_wire::shards::{BoxFuture, ClusterView, LocalView};
 
@@ -42,7 +43,7 @@ pub(crate) struct NodeView {
 impl ClusterView for NodeView {
     fn cluster(&self) -> Option<ClusterId> {
         // Without a cluster id the frontend signs no tokens, and clients try another node.
-        self.node.id_for_devices().filter(|_| !self.settings_check.is_refused())
+        self.node.id_for_devices().filter(|_| !self.settings_check.is_refused() && self.node.is_region_serving())
     }
 
     fn instance(&self) -> Instance {
@@ -79,6 +80,12 @@ impl ClusterView for NodeView {
 
     fn shard_status(&self, shard: ShardId) -> BoxFuture<'_, Option<ShardStatus>> {
         Box::pin(self.leaders.status(shard))
+    }
+
+    fn any_node_has_key(&self, region: &str) -> bool {
+        let has_key = |regions: &[String]| regions.iter().any(|name| name == region || name == ANY_REGION);
+        has_key(&self.reports.key_regions)
+            || self.peers.all().iter().any(|peer| peer.with_report(|report| has_key(&report.key_regions)) == Some(true))
     }
 
     fn local_view(&self) -> LocalView {

@@ -316,13 +316,15 @@ impl Rebuild<'_> {
     }
 
     fn check_missing(&mut self, map: &ShardMap, entry: DirectoryEntry) -> Result<(), Error> {
-        let Some(shard) = map.account(entry.home, &entry.account) else { return Ok(()) };
+        // A region whose addition starts over has no shard.
+        let shard = map.account(entry.home, &entry.account);
+        let is_stored = |shard| Ok::<_, Error>(self.view(shard)?.get(&Key::Account(entry.account.clone()))?.is_some());
         if matches!(entry.state, DirectoryState::Unclaimed | DirectoryState::Deleted | DirectoryState::Lost)
-            || self.view(shard)?.get(&Key::Account(entry.account.clone()))?.is_some()
+            || shard.map_or(Ok(false), is_stored)?
         {
             return Ok(());
         }
-        let state = if self.is_abandoned(shard, entry.home, &entry.account) {
+        let state = if shard.is_some_and(|shard| self.is_abandoned(shard, entry.home, &entry.account)) {
             self.report.abandoned += 1;
             DirectoryState::Lost
         } else {

@@ -68,7 +68,7 @@ impl Plan {
     /// Adds each slot without a copy to [`Plan::lost`], under the shard that owns it.
     pub(super) fn add_lost_slots(&mut self, inspected: &[DataDirInfo], map: &ShardMap, registry: &Registry) {
         let names: Vec<_> = map.regions.iter().map(|region| region.name.clone()).collect();
-        let first = ShardMap::initial(&names, map.initial_per_region);
+        let first = map.unsplit();
         let own = |from: usize, shard: ShardId| {
             inspected[from].shards.get(&shard).and_then(|info| info.map.as_ref()).unwrap_or(&first)
         };

@@ -190,7 +190,7 @@ pub fn inspect(engine: &dyn Engine, map: &ShardMap) -> Result<DataDirInfo, Error
     if cluster_identity.bootstrapping {
         return unrecoverable(format!("{node} has not finished bootstrapping its cluster; start it to resume"));
     }
-    if let Some(shard) = unconfigured_shard(engine, map)? {
+    if let Some(shard) = unconfigured_shard(engine, map)?.filter(|_| format.settings.0.is_empty()) {
         return unrecoverable(format!(
             "the data directory of {node} holds shard {shard}, which does not exist with the configured \
              cluster.regions and cluster.shards_per_region; use the settings that the cluster had"

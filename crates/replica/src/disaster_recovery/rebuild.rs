@@ -305,6 +305,7 @@ impl<'a> Rebuild<'a> {
                 Some(Record::RegionKeys(keys)) => Record::RegionKeys(repeated(times, keys, incarnation::region_keys)),
                 Some(Record::Registry(mut registry)) => {
                     let name = &self.identity.name;
+                    registry.record_size_before_recovery();
                     if self.is_restore {
                         // The entry describes another data directory. This node announces itself when it starts.
                         registry.nodes.remove(name);

@@ -1,5 +1,6 @@
 //! Reconciles slot ownership, on which shards may disagree after losing writes. Each slot goes to the shard with its
-//! newest complete copy and is cleared from the others. Any slot migration in progress is dropped.
+//! newest complete copy and is cleared from the others. Any slot migration in progress is dropped. The addition of a
+//! region is completed if its shards have survived, and otherwise starts over.
 //!
 //! Slots of the account directory that have no copy go to the metadata shard, where [`super::home_regions`] rebuilds
 //! their entries from the account shards.
@@ -20,8 +21,9 @@ use kindred_store::keys::MetaKey;
 use kindred_store::state::StateView;
 
 use super::rebuild::Rebuild;
-use super::unrecoverable;
+use super::{inspect_replica, unrecoverable};
 use crate::error::Error;
+use crate::identity::StoredIdentity;
 use crate::state::AppliedMeta;
 use crate::state::meta::read_meta;
 use crate::state::stored::stored_shards;
@@ -34,12 +36,21 @@ const SHARDS_SKIPPED: u32 = 1_000;
 /// Reads every stored shard, because only a new shard itself may have applied the map that lists it. A replica that an
 /// earlier recovery left behind is in an older incarnation, and so its map loses whatever its epoch.
 pub fn latest_map(disks: &[&dyn Engine], first: &ShardMap) -> Result<ShardMap, Error> {
+    // `inspect` reports what cannot be read here.
+    let identities = disks.iter().filter_map(|disk| StoredIdentity::read(*disk).ok()?);
+    let settings = identities.fold(Settings::of_map(first), |own, it| own.with_regions_of(&it.format.settings));
+    let first = settings.initial_map().unwrap_or_else(|| first.clone());
     let mut latest = first.clone();
     let mut latest_incarnation = 0;
     for disk in disks {
         for shard in stored_shards(*disk)? {
             let Some(stored) = read_meta::<AppliedMeta>(*disk, shard, MetaKey::Applied)? else { continue };
             let own = ShardMap::of(&StateView::new(*disk, shard, stored.generation))?.unwrap_or_else(|| first.clone());
+            // The recovery applies the rest of the log, which may add a region together with its keys and accounts.
+            let logged = inspect_replica(*disk, shard).ok().flatten().and_then(|info| info.map);
+            let adds_region =
+                |map: &ShardMap| (map.added_regions, &map.new_region) != (own.added_regions, &own.new_region);
+            let own = logged.filter(adds_region).unwrap_or(own);
             let own_incarnation = stored.applied.map_or(0, |id| incarnation::of(id.index));
             if (own_incarnation, own.epoch) > (latest_incarnation, latest.epoch) {
                 (latest, latest_incarnation) = (own, own_incarnation);
@@ -74,14 +85,15 @@ pub(crate) type CutMaps = BTreeMap<ShardId, Option<ShardMap>>;
 ///
 /// Fails if the shards were read so far apart that one is absent, or a slot has no complete copy.
 pub(crate) fn slot_owners(first: &ShardMap, maps: &CutMaps) -> Result<(ShardMap, BTreeMap<ShardId, Slots>), String> {
-    let own = |shard: &ShardId| maps.get(shard).and_then(Option::as_ref).unwrap_or(first);
-    let latest = maps.keys().map(own).max_by_key(|map| map.epoch).unwrap_or(first);
+    let latest = maps.values().flatten().max_by_key(|map| map.epoch).unwrap_or(first);
     if Settings::of_map(latest) != Settings::of_map(first) || latest.metadata_shard() != first.metadata_shard() {
         return Err("the shard map does not fit the settings".into());
     }
     if !latest.shards().iter().map(|(shard, _)| shard).eq(maps.keys()) {
         return Err("the shards are not those of the shard map".into());
     }
+    let unsplit = latest.unsplit();
+    let own = |shard: &ShardId| maps.get(shard).and_then(Option::as_ref).unwrap_or(&unsplit);
     let copies: Vec<_> = maps.keys().flat_map(|shard| copies_in(*shard, own(shard))).collect();
     let mut owners = BTreeMap::new();
     let regions = latest.regions.iter().map(|region| {
@@ -109,8 +121,11 @@ pub(crate) fn slot_owners(first: &ShardMap, maps: &CutMaps) -> Result<(ShardMap,
 impl Rebuild<'_> {
     /// Computes the new shard map and installs it in every staged shard.
     pub(crate) fn reconcile_slots(&mut self, known: &ShardMap) -> Result<ShardMap, Error> {
-        let names: Vec<_> = known.regions.iter().map(|region| region.name.clone()).collect();
-        let first = ShardMap::initial(&names, known.initial_per_region);
+        // An announced region may have served, and the entry that says so may be lost.
+        let has_new_region = known.new_region.as_ref().is_some_and(|new| new.is_announced)
+            && known.new_region_shards().all(|shard| self.view(shard).is_ok());
+        let known = &if has_new_region { known.with_region_serving() } else { known.clone() };
+        let first = known.unsplit();
         let staged: Vec<_> = known.hosted().into_iter().filter(|(shard, _)| self.view(*shard).is_ok()).collect();
         let mut copies = Vec::<SlotCopy>::new();
         let mut epoch = known.epoch;
@@ -142,6 +157,9 @@ impl Rebuild<'_> {
         (map.directory, map.directory_slots) = assign_slots(directory.collect(), &copies).into_iter().unzip();
         if let Some((metadata, others)) = map.directory_slots.split_first_mut() {
             *metadata = others.iter().fold(Slots::range(0..Slot::COUNT), |rest, slots| rest.without(slots));
+        }
+        if let Some(new) = &known.new_region {
+            map = map.with_requested_region(&new.name);
         }
         for (shard, _) in &staged {
             self.apply_step(*shard, SlotMigrationStep::Learn { shard: *shard, map: Box::new(map.clone()) })?;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
+use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::id::ShardId;
 use parking_lot::Mutex;
 
@@ -102,6 +103,10 @@ impl ReportSource for ReplicaReports {
 
     fn map_epoch(&self) -> u64 {
         self.shard_map.latest().epoch
+    }
+
+    fn correct_initial_map(&self, initial: ShardMap) {
+        self.shard_map.correct_initial(initial);
     }
 
     fn replicas(&self) -> Vec<ReplicaReport> {

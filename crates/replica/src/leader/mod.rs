@@ -5,6 +5,7 @@ mod account_migration;
 #[cfg(test)]
 mod fake_shards;
 mod home_effects;
+mod new_region;
 mod outbox;
 pub(crate) mod slot_migration;
 mod suspensions;

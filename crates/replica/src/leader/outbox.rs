@@ -235,7 +235,7 @@ fn route_effect(shards: &dyn ShardData, item: &OutboxItem) -> Option<(ShardId, C
             let account = account.clone();
             let status_indexes = status_indexes.clone();
             (
-                shard.unwrap_or_else(|| map.initial_account_owner(*home, &account)),
+                shard.or_else(|| map.initial_account_owner(*home, &account))?,
                 Command::Move(MoveStep::RevokeStatusIndexes { account, status_indexes }),
             )
         }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kindred_core::cluster::shard_map::{FIRST_EPOCH, ShardMap, SlotMigration, Stage};
 use kindred_core::cluster::slots::Slots;
-use kindred_core::id::ShardId;
+use kindred_core::id::{RegionIndex, ShardId};
 use kindred_core::limits::{REVOCATION_TTL_MS, SLOT_BATCH_BYTES_MAX, SLOT_BATCH_RECORDS_MAX};
 use kindred_core::migration::abort::Leftovers;
 use kindred_core::migration::slots::{SlotBatch, SlotMigrationStep};
@@ -69,7 +69,7 @@ impl SlotMigrator {
 
     /// The id of the replica that is to bootstrap a new shard: that of an assigned voter, or else the local one. `None`
     /// until the shard is assigned and such a replica is open.
-    fn bootstrap_replica(&self, shard: ShardId) -> Option<u64> {
+    pub(super) fn bootstrap_replica(&self, shard: ShardId) -> Option<u64> {
         let registry = self.registry.latest();
         let local = self.running.get(shard).map(|replica| replica.id);
         if !registry.is_partial() {
@@ -85,11 +85,11 @@ impl SlotMigrator {
     }
 }
 
-struct MigrationDriver<'a> {
-    replica: &'a Replica,
-    context: &'a SlotMigrator,
+pub(super) struct MigrationDriver<'a> {
+    pub(super) replica: &'a Replica,
+    pub(super) context: &'a SlotMigrator,
     /// The shard being bootstrapped, and since when it has had no leader.
-    leaderless_since: Option<(ShardId, Instant)>,
+    pub(super) leaderless_since: Option<(ShardId, Instant)>,
     /// How far this replica has come with the shard's leftovers.
     cleanup: Option<(Leftovers, Cleanup)>,
 }
@@ -121,6 +121,8 @@ impl MigrationDriver<'_> {
             self.leaderless_since = None;
         } else if is_behind {
             self.send_map(shard, map).await;
+        } else if let Some(new) = map.new_region.as_ref().filter(|_| is_metadata) {
+            self.add_region(map, new).await;
         } else if let Some(split) = map.bootstrapping().filter(|_| is_metadata) {
             self.bootstrap_destination(map, split).await;
         } else if let Some(transfer) = map.moving().filter(|transfer| transfer.from == shard) {
@@ -135,31 +137,41 @@ impl MigrationDriver<'_> {
         } else if let Some(leftovers) = leftovers {
             self.clean_up(map, leftovers).await;
         }
-        (is_behind || map.transfer.is_some() || leftovers.is_some()).then_some(RETRY_INTERVAL)
+        (is_behind || map.transfer.is_some() || map.new_region.is_some() || leftovers.is_some())
+            .then_some(RETRY_INTERVAL)
     }
 
-    /// On the metadata shard's leader: starts the new shard as one replica. Slots move once it has as many reachable
-    /// voters as the source has, or as the policy asks for if that is fewer.
+    /// On the metadata shard's leader: starts the new shard as one replica. Slots move once it has its voters.
     async fn bootstrap_destination(&mut self, map: &ShardMap, split: SlotMigration) -> Option<()> {
         let has_leader = self.context.routes.leader(split.to).is_some();
-        let leaderless = self.leaderless_since.filter(|(shard, _)| *shard == split.to && !has_leader);
-        let (_, since) = *self.leaderless_since.insert(leaderless.unwrap_or((split.to, Instant::now())));
+        let is_abandoned = self.has_timed_out(split.to, has_leader);
         let next = if split.stage == Stage::Requested {
             // The timeout runs from when a replica is chosen.
             self.leaderless_since = None;
             map.with_stage(Stage::Bootstrapping(self.context.bootstrap_replica(split.to)?))
-        } else if since.elapsed() >= BOOTSTRAP_TIMEOUT {
+        } else if is_abandoned {
             tracing::warn!(shard = split.to.0, "new shard has no leader; bootstrapping a replacement");
             map.with_new_shard(split.from, split.slots)
         } else {
-            let old = self.context.leaders.status(split.from).await?;
-            let new = self.context.leaders.status(split.to).await?;
-            let votes = new.members.iter().filter(|member| member.is_voter && member.is_reachable).count();
-            let needed = old.members.iter().filter(|member| member.is_voter).count();
-            let wanted = self.context.registry.latest().policy(map.home(split.from)).voters;
-            (votes >= needed.min(wanted.into())).then(|| map.with_stage(Stage::Moving))?
+            self.has_voters(split.to, map.home(split.from), split.from).await?.then(|| map.with_stage(Stage::Moving))?
         };
         self.submit_step(self.replica.shard(), SlotMigrationStep::Decide(Box::new(next))).await
+    }
+
+    /// Whether the new shard has been without a leader for [`BOOTSTRAP_TIMEOUT`].
+    pub(super) fn has_timed_out(&mut self, shard: ShardId, has_leader: bool) -> bool {
+        let leaderless = self.leaderless_since.filter(|(known, _)| *known == shard && !has_leader);
+        let (_, since) = *self.leaderless_since.insert(leaderless.unwrap_or((shard, Instant::now())));
+        since.elapsed() >= BOOTSTRAP_TIMEOUT
+    }
+
+    /// Whether the `new` shard has as many reachable voters as `old` has, or as its policy asks for if that is fewer.
+    pub(super) async fn has_voters(&self, new: ShardId, home: Option<RegionIndex>, old: ShardId) -> Option<bool> {
+        let old = self.context.leaders.status(old).await?;
+        let new = self.context.leaders.status(new).await?;
+        let votes = new.members.iter().filter(|member| member.is_voter && member.is_reachable).count();
+        let needed = old.members.iter().filter(|member| member.is_voter).count();
+        Some(votes >= needed.min(self.context.registry.latest().policy(home).voters.into()))
     }
 
     /// On the source shard's leader: moves slots to the destination in batches. Returns `None` if interrupted.
@@ -292,16 +304,16 @@ impl MigrationDriver<'_> {
         self.submit_step(metadata, SlotMigrationStep::Decide(Box::new(next))).await
     }
 
-    fn read<T>(&self, read: impl FnOnce(&dyn View) -> Result<T, ReadError>) -> Option<T> {
+    pub(super) fn read<T>(&self, read: impl FnOnce(&dyn View) -> Result<T, ReadError>) -> Option<T> {
         self.replica.ok_or_report(self.replica.state.read(|view, _| read(view)))
     }
 
-    async fn send_map(&self, shard: ShardId, map: &ShardMap) -> Option<()> {
+    pub(super) async fn send_map(&self, shard: ShardId, map: &ShardMap) -> Option<()> {
         self.submit_step(shard, SlotMigrationStep::Learn { shard, map: Box::new(map.clone()) }).await
     }
 
     /// Submits a step once. `None` unless it succeeded.
-    async fn submit_step(&self, shard: ShardId, step: SlotMigrationStep) -> Option<()> {
+    pub(super) async fn submit_step(&self, shard: ShardId, step: SlotMigrationStep) -> Option<()> {
         self.try_step(shard, step).await?.then_some(())
     }
 

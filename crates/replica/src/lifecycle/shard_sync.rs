@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use kindred_core::cluster::shard_map::{FIRST_EPOCH, Stage};
+use kindred_core::cluster::shard_map::FIRST_EPOCH;
 use kindred_core::id::ShardId;
 use kindred_core::mutant;
 use kindred_wire::tasks::CriticalTasks;
@@ -69,17 +69,18 @@ impl ShardSync {
             }
             while joins.try_join_next().is_some() {}
             let synced = async {
-                // Never delete based on the initial map, which may be misconfigured, or on a map older than the shard.
-                let is_removed = |shard: &&ShardId| map.epoch > FIRST_EPOCH && **shard < map.next_shard;
+                // Never delete based on a map that may be misconfigured, or on a map older than the shard. A shard
+                // leaves the initial map only when a peer corrects it.
+                let is_certain = map.epoch > FIRST_EPOCH || !self.identity.recorded_settings().0.is_empty();
+                let is_removed =
+                    |shard: &&ShardId| (is_certain || joining.contains(*shard)) && **shard < map.next_shard;
                 for shard in self.lifecycle.stored_shards().await?.difference(&wanted).filter(is_removed) {
                     self.lifecycle.remove(*shard).await?;
                 }
-                match map.bootstrapping().map(|split| (split.to, split.stage)) {
-                    Some((shard, Stage::Bootstrapping(bootstrap_replica))) => {
-                        self.lifecycle.bootstrap_shard(shard, bootstrap_replica).await
-                    }
-                    _ => Ok(()),
+                for (shard, replica) in map.bootstrap_replicas() {
+                    self.lifecycle.bootstrap_shard(shard, replica).await?;
                 }
+                Ok::<_, Error>(())
             };
             match synced.await {
                 Ok(()) => _ = maps.changed().await,
@@ -135,7 +136,7 @@ impl ShardSync {
 
     async fn try_join(&self, shard: ShardId) -> Result<bool, Error> {
         // The supervisor reopens failed replicas. Only new ones are created here.
-        if self.running.is_failed(shard) {
+        if self.running.is_failed(shard) || !self.node.is_region_known() {
             return Ok(false);
         }
         let replica = self.lifecycle.open(shard).await?;

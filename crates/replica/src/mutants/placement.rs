@@ -67,3 +67,7 @@ pub(crate) fn replan_when_idle(
     first.iter_mut().for_each(|(_, assignment)| assignment.leader = None);
     first.into_iter().map(|(shard, assignment)| (shard, Some(assignment))).collect()
 }
+
+pub(crate) fn region_unannounced() -> bool {
+    mutants::is("region-unannounced")
+}

@@ -52,12 +52,16 @@ impl Handshakes {
         // If the cluster rejects this node, its name may belong to another process, which is the one the caller wants.
         let is_accepted = !is_misdirected
             && identity.rejection().is_none()
-            && reports.settings.conflict(&report.info.settings).is_none();
+            && hello.as_ref().is_some_and(|hello| reports.settings_conflict(&hello.name, &report.info).is_none());
         let accepted =
             hello.filter(|hello| is_accepted && identity.is_compatible(hello) && !self.is_ban_doubtful(hello));
         if let Some(barred) = accepted.as_ref().and_then(|hello| self.ban_reason(hello, &report.info)) {
             let _ = responses.send(frame.response(Err(PeerError::shut_out(&barred)))).await;
             return None;
+        }
+        // A node creates the replicas of its map as soon as it has joined.
+        if accepted.is_some() {
+            reports.adopt_regions_of(&report.info);
         }
         // Join the caller's cluster, so that a wiped node does not bootstrap a second one.
         if let Some(hello) = &accepted

@@ -9,6 +9,7 @@ use kindred_core::cluster::assignment::Assignment;
 use kindred_core::id::ShardId;
 
 use crate::cluster::shared_settings::SettingsCheck;
+use crate::host::node::LocalNode;
 use crate::host::placement::Placement;
 use crate::host::registry::RegistryCache;
 use crate::host::running::RunningReplicas;
@@ -31,6 +32,7 @@ pub struct ShardCounts {
 
 /// The strict checks, which need every shard to serve.
 pub(crate) struct Readiness {
+    pub(crate) node: Arc<LocalNode>,
     pub(crate) identity: Arc<Identity>,
     pub(crate) shard_map: SharedShardMap,
     pub(crate) keyring: Arc<Keyring>,
@@ -91,7 +93,7 @@ impl Readiness {
         // While the metadata shard has no leader, there is no newer registry to compare with.
         let settings = match self.running.metadata().is_some_and(|metadata| metadata.has_recent_leader_contact()) {
             true => self.settings_check.unready_reason(),
-            false => self.settings_check.provisional_reason(&self.reports.settings, &self.registry.read().settings),
+            false => self.settings_check.provisional_reason(&self.reports.settings(), &self.registry.read().settings),
         };
         settings.into_iter().chain(self.keyring.undecryptable_reason()).collect()
     }
@@ -150,6 +152,8 @@ impl Readiness {
             return Some(format!("this node belongs to no cluster yet: {}", self.bootstrap.window.blocked_reason()));
         }
         let is_fenced = self.identity.incarnations().is_fenced();
-        is_fenced.then(|| "the cluster was recovered without this data directory".to_owned())
+        is_fenced
+            .then(|| "the cluster was recovered without this data directory".to_owned())
+            .or_else(|| self.node.region_problem())
     }
 }

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
 
-use kindred_core::cluster::shard_map::{RegionShards, ShardMap};
+use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::crypto::region_keys::{KeyStep, Purpose, RegionKeys};
 use kindred_core::crypto::ticket_keys::TicketKeys;
-use kindred_core::id::{RegionIndex, RegionKeyId, Signature};
+use kindred_core::id::{RegionIndex, RegionKeyId, ShardId, Signature};
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::shards::{Consistency, ShardData};
 use kindred_wire::token::signing::Vault;
@@ -14,10 +14,11 @@ use parking_lot::RwLock;
 use tokio::time::timeout;
 
 use crate::replica::internal::STEP_TIMEOUT;
+use crate::state::shard_map::SharedShardMap;
 
 pub(crate) struct Keyring {
     vault: Arc<dyn Vault>,
-    map: Arc<ShardMap>,
+    map: SharedShardMap,
     cache: RwLock<KeyCache>,
     /// For querying the metadata shard. It is weak, because it leads to the replicas, which own the keyring.
     shards: OnceLock<Weak<dyn ShardData>>,
@@ -27,12 +28,14 @@ pub(crate) struct Keyring {
 struct KeyCache {
     /// Version of the `RegionKeys` record.
     version: u64,
+    /// The regions that were known at that time. A new region's keys can arrive before the map that names it.
+    regions: usize,
     /// Decrypted ticket keys of each region that has an active one.
     tickets: BTreeMap<RegionIndex, Arc<TicketKeys>>,
 }
 
 impl Keyring {
-    pub(crate) fn new(vault: Arc<dyn Vault>, map: Arc<ShardMap>) -> Arc<Self> {
+    pub(crate) fn new(vault: Arc<dyn Vault>, map: SharedShardMap) -> Arc<Self> {
         Arc::new(Self { vault, map, cache: RwLock::default(), shards: OnceLock::new() })
     }
 
@@ -52,13 +55,14 @@ impl Keyring {
         let Some(region) = home else { return true };
         let cache = self.cache.read();
         let decrypts = cache.tickets.get(&region).is_none_or(|keys| keys.active().is_some());
-        decrypts && self.region(region).is_some_and(|entry| self.vault.has_region(&entry.name))
+        decrypts && self.map.latest().region_name(region).is_some_and(|name| self.vault.has_region(name))
     }
 
     /// Names a region for which this node has a different key-encryption key than the cluster, if there is one.
     pub(crate) fn undecryptable_reason(&self) -> Option<String> {
         let is_wrong = |region, name: &str| self.vault.has_region(name) && !self.may_lead(Some(region));
-        let (_, RegionShards { name, .. }) = self.regions().find(|(region, entry)| is_wrong(*region, &entry.name))?;
+        let map = self.map.latest();
+        let (_, name) = regions(&map).find(|(region, name)| is_wrong(*region, name))?;
         Some(format!(
             "cluster.key_encryption_key cannot decrypt the keys of region {name}; use the key file and the order of \
              cluster.regions that the cluster was created with"
@@ -73,7 +77,8 @@ impl Keyring {
         sealed: &[u8],
         message: &[u8],
     ) -> Option<Signature> {
-        let region = &self.region(home?)?.name;
+        let map = self.map.latest();
+        let region = map.region_name(home?)?;
         Some(self.vault.decrypt(Purpose::Token, region, key, sealed)?.signer().sign(message))
     }
 
@@ -85,22 +90,17 @@ impl Keyring {
         keys.is_some()
     }
 
-    fn region(&self, region: RegionIndex) -> Option<&RegionShards> {
-        self.map.regions.get(usize::from(region.0))
-    }
-
-    fn regions(&self) -> impl Iterator<Item = (RegionIndex, &RegionShards)> {
-        (0u16..).map(RegionIndex).zip(&self.map.regions)
-    }
-
     /// Decrypts and caches the ticket keys, unless the record is not newer than the cached one.
     pub(crate) fn load(&self, keys: &RegionKeys) {
         let mut cache = self.cache.write();
-        if keys.version <= cache.version {
+        let map = self.map.latest();
+        let known = map.region_names().count();
+        if (keys.version, known) <= (cache.version, cache.regions) {
             return;
         }
         cache.version = keys.version;
-        for (region, RegionShards { name, .. }) in self.regions() {
+        cache.regions = known;
+        for (region, name) in regions(&map) {
             let Some(active) = keys.active(Purpose::Ticket, region) else {
                 // All keys were retired. Any leader can generate new ones, even if it could not decrypt the old.
                 cache.tickets.remove(&region);
@@ -121,13 +121,15 @@ impl Keyring {
     /// Whether any region lacks an active key. Only regions whose key-encryption key this node holds are checked.
     pub(crate) fn lacks_active_key(&self, keys: &RegionKeys) -> bool {
         let lacks_key = |region| Purpose::ALL.iter().any(|purpose| keys.active(*purpose, region).is_none());
-        self.regions().any(|(region, entry)| self.vault.has_region(&entry.name) && lacks_key(region))
+        regions(&self.map.latest()).any(|(region, name)| self.vault.has_region(name) && lacks_key(region))
     }
 
     /// Generates the keys that the regions led by this node need. A key that is never committed is discarded.
-    pub(crate) fn generate_missing(&self, keys: &RegionKeys, leads: impl Fn(&RegionShards) -> bool) -> Vec<KeyStep> {
-        let led = self.regions().filter(|(region, entry)| leads(entry) && self.may_lead(Some(*region)));
-        let candidates = led.flat_map(|(region, entry)| Purpose::ALL.map(|purpose| (purpose, region, &entry.name)));
+    pub(crate) fn generate_missing(&self, keys: &RegionKeys, leads: impl Fn(ShardId) -> bool) -> Vec<KeyStep> {
+        let map = self.map.latest();
+        let led = regions(&map)
+            .filter(|(region, _)| map.first_shard(*region).is_some_and(&leads) && self.may_lead(Some(*region)));
+        let candidates = led.flat_map(|(region, name)| Purpose::ALL.map(|purpose| (purpose, region, name)));
         let generated = candidates.filter(|(purpose, region, _)| keys.needs_key(*purpose, *region)).filter_map(
             |(purpose, region, name)| {
                 let (id, encrypted) = self.vault.generate(purpose, name)?;
@@ -136,6 +138,10 @@ impl Keyring {
         );
         generated.collect()
     }
+}
+
+fn regions(map: &ShardMap) -> impl Iterator<Item = (RegionIndex, &str)> {
+    (0..).map(RegionIndex).zip(map.region_names())
 }
 
 pub(crate) async fn fetch_from_leader(shards: &dyn ShardData) -> Option<RegionKeys> {

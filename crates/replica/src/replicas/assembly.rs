@@ -212,6 +212,7 @@ fn probes(
     bootstrap: &Arc<Bootstrap>,
 ) -> (Arc<Readiness>, AvailabilityMonitor) {
     let readiness = Arc::new(Readiness {
+        node: host.node.clone(),
         identity: base.identity.clone(),
         shard_map: base.shard_map.clone(),
         keyring: base.keyring.clone(),
@@ -253,7 +254,7 @@ fn backups(base: &Base, host: &Host, routing: &Routing) -> Backups {
         router: routing.router.clone(),
         sources,
         sessions: host.backup_sessions.clone(),
-        settings: base.reports.settings.clone(),
+        settings: base.reports.settings(),
         permits: Arc::new(Semaphore::new(crate::backup::CONCURRENT_MAX)),
     }
 }

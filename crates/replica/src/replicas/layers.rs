@@ -56,16 +56,18 @@ impl Base {
     pub(super) fn new(options: &Options, identity: Arc<Identity>, verifier: BatchVerifier) -> Self {
         let disk_space = Arc::<DiskSpace>::default();
         let shard_map = SharedShardMap::new(options.map.clone());
-        let keyring = Keyring::new(options.vault.clone(), shard_map.latest());
+        let keyring = Keyring::new(options.vault.clone(), shard_map.clone());
         let replica_reports = Arc::new(ReplicaReports::new(disk_space.clone(), keyring.clone(), shard_map.clone()));
         let reports = Arc::new(Reports {
             identity: identity.clone(),
             build: options.build.clone(),
-            settings: options.settings.clone(),
+            settings: options.settings.clone().into(),
+            key_regions: options.node.key_regions.clone(),
             direct_addresses: DirectAddresses::new(options.node.direct_address, &options.peer_cache.addresses),
             source: replica_reports.clone(),
             probation_end: tokio::time::Instant::now() + options.node.probation,
         });
+        reports.adopt_regions(&identity.recorded_settings());
         let peers = Arc::new(PeerPool::new(&reports, &options.net, &options.critical, options.timings));
         for (name, address) in &options.bootstrap.seed_peers {
             peers.upsert(name, std::slice::from_ref(address));
@@ -107,6 +109,8 @@ impl Host {
             address: options.node.address.clone(),
             site: Site { region: options.node.region, zone: options.node.zone.clone() },
             public_id: options.public_id,
+            region_name: options.map.region_name(options.node.region).unwrap_or_default().to_owned(),
+            shard_map: base.shard_map.clone(),
         });
         let running = Arc::new(RunningReplicas::new(base.shard_map.clone()));
         let seed_peers = options.bootstrap.seed_peers.clone();

@@ -32,7 +32,7 @@ pub struct Options {
     pub peer_cache: PeerCache,
     /// A voter that is unreachable for this long is replaced.
     pub replace_after: Duration,
-    /// The initial shard map.
+    /// The initial shard map according to the configuration.
     pub map: ShardMap,
     pub timings: Timings,
     /// Log entries that a purge by count keeps, and entries between such purges.
@@ -64,6 +64,8 @@ pub struct NodeOptions {
     /// The IP address and port at which peers can reach this node without DNS, if it knows them.
     pub direct_address: Option<SocketAddr>,
     pub region: RegionIndex,
+    /// The regions in the key file.
+    pub key_regions: Vec<String>,
     /// The node's availability zone, or empty if it has none.
     pub zone: String,
     /// How long after this start the node counts as crash-looping.

@@ -126,6 +126,10 @@ impl ClusterView for Replicas {
         self.view.shard_status(shard)
     }
 
+    fn any_node_has_key(&self, region: &str) -> bool {
+        self.view.any_node_has_key(region)
+    }
+
     fn local_view(&self) -> LocalView {
         self.view.local_view()
     }

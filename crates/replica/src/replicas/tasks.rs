@@ -96,7 +96,7 @@ pub(super) fn spawn_cluster_tasks(
         registry: host.registry.clone(),
         router: routing.router.clone(),
         settings_check: host.settings_check.clone(),
-        settings: options.settings.clone(),
+        reports: base.reports.clone(),
     };
     let splitter = Splitter {
         identity: base.identity.clone(),

@@ -13,7 +13,7 @@ mod verify;
 use std::fmt::Display;
 use std::sync::Arc;
 
-use kindred_core::cluster::settings::Settings;
+use kindred_core::cluster::settings::{REGIONS, Settings};
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::crypto::region_keys::KeyStage;
 use kindred_core::env::Env;
@@ -67,9 +67,22 @@ pub fn can_restore_into(engine: &dyn Engine) -> Result<bool, Error> {
 ///
 /// Returns [`Error::Unrecoverable`] with the setting or the region key that does not fit.
 pub fn plan_restore(backup: &BackupSummary, target: &RestoreTarget) -> Result<u64, Error> {
-    if let Some(difference) = target.settings.recorded().differences(&backup.settings).next() {
+    let mut settings = target.settings.recorded();
+    if backup.cluster_version >= ClusterVersion::RECORDED_SETTINGS {
+        settings = settings.with_regions_of(&backup.settings);
+    }
+    if let Some(difference) = settings.differences(&backup.settings).next() {
         let difference = difference.describe("in the configuration", "in the backup");
         return unrecoverable(format!("{difference}; restore with the settings that the cluster had"));
+    }
+    if let Some(name) = target.settings.list(REGIONS).nth(target.region.0.into())
+        && backup.map.region_name(target.region) != Some(name)
+    {
+        return unrecoverable(format!(
+            "node.region is {name}, but the backup's regions are `{}`; begin cluster.regions with those, restore onto \
+             a node in one of them, and add any other region afterwards",
+            backup.regions().join(", ")
+        ));
     }
     check_keys(backup, target.vault.as_ref())?;
     let incarnation = target.min_incarnation.max(backup.incarnation + 1).saturating_add(INCARNATIONS_SKIPPED);
@@ -88,7 +101,7 @@ fn check_keys(backup: &BackupSummary, vault: &dyn Vault) -> Result<(), Error> {
         return unrecoverable("cluster.key_encryption_key has no key for any region; use the cluster's key file");
     }
     for key in backup.region_keys.keys.iter().filter(|key| key.stage == KeyStage::Active) {
-        let Some(region) = regions.get(usize::from(key.region.0)).map(|region| &region.name) else { continue };
+        let Some(region) = backup.map.region_name(key.region) else { continue };
         if vault.has_region(region) && vault.decrypt(key.purpose, region, &key.id, &key.encrypted).is_none() {
             return unrecoverable(format!(
                 "cluster.key_encryption_key cannot decrypt the keys of region {region} in the backup; use the key \

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use bytes::Bytes;
-use kindred_core::cluster::settings::{REGIONS, SHARDS_PER_REGION, Settings};
+use kindred_core::cluster::settings::Settings;
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::cluster::slots::Slots;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::crypto::region_keys::RegionKeys;
 use kindred_core::disaster_recovery::incarnation;
 use kindred_core::id::{ClusterId, ShardId, Slot};
-use kindred_core::limits::{INCARNATIONS_MAX, NODES_MAX, SHARDS_PER_REGION_MAX};
+use kindred_core::limits::INCARNATIONS_MAX;
 use kindred_core::state_machine::state::{Key, Record};
 use kindred_store::{codec, keys};
 use kindred_wire::pb::admin::v1::take_backup_reply::Part;
@@ -48,6 +48,13 @@ pub struct BackupSummary {
     /// The newest shard map in any shard.
     pub(super) map: ShardMap,
     pub(super) region_keys: RegionKeys,
+}
+
+impl BackupSummary {
+    /// The names of the regions by index, including one that was being added.
+    pub fn regions(&self) -> Vec<&str> {
+        self.map.region_names().collect()
+    }
 }
 
 /// Reads a whole backup and checks it, in memory that does not depend on the number of records. Writes nothing.
@@ -162,7 +169,7 @@ impl Verifier {
             ));
         }
         let is_valid = format > 0 && cluster_version >= ClusterVersion::INITIAL && incarnation <= INCARNATIONS_MAX;
-        let (true, Some(cluster), Some(map)) = (is_valid, ClusterId::from_slice(&cluster), initial_map(&settings))
+        let (true, Some(cluster), Some(map)) = (is_valid, ClusterId::from_slice(&cluster), settings.initial_map())
         else {
             return damaged("its header is invalid");
         };
@@ -237,12 +244,4 @@ impl Verifier {
             accounts.iter().filter(|(at, _)| is_owned(at)).fold(0, |sum, (_, count)| count.saturating_add(sum));
         Ok((BackupSummary { accounts, map, ..summary }, owners))
     }
-}
-
-/// The inverse of [`Settings::of_map`].
-fn initial_map(settings: &Settings) -> Option<ShardMap> {
-    let regions: Vec<_> = settings.0.get(REGIONS)?.split(", ").take(NODES_MAX + 1).map(str::to_owned).collect();
-    let shards = settings.0.get(SHARDS_PER_REGION)?.parse().ok()?;
-    let is_valid = regions.len() <= NODES_MAX && (1..=SHARDS_PER_REGION_MAX).contains(&shards);
-    is_valid.then(|| ShardMap::initial(&regions, shards))
 }

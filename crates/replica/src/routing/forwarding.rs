@@ -145,11 +145,12 @@ impl Forwarder {
     }
 
     /// Fetches newer shard maps from peers, until aborted. While slots move, the source shard writes the map, and this
-    /// node may lack that shard.
+    /// node may lack that shard. A node of a new region has no shard at all.
     pub(crate) async fn follow_maps(self: Arc<Self>, registry: Arc<RegistryCache>) {
         loop {
             tokio::time::sleep(MAP_POLL_INTERVAL).await;
-            if !registry.latest().is_partial() {
+            let awaits_region = self.shard_map.latest().new_region.is_some() || !self.routes.node.is_region_known();
+            if !registry.latest().is_partial() && !awaits_region {
                 continue;
             }
             for peer in self.peers.all() {

@@ -30,6 +30,17 @@ impl SharedShardMap {
         });
     }
 
+    /// Replaces the configured initial map with the cluster's, unless a later one is known.
+    pub(crate) fn correct_initial(&self, initial: ShardMap) {
+        self.0.send_if_modified(|latest| {
+            let differs = latest.epoch == initial.epoch && **latest != initial;
+            if differs {
+                *latest = Arc::new(initial);
+            }
+            differs
+        });
+    }
+
     pub(crate) fn watch(&self) -> watch::Receiver<Arc<ShardMap>> {
         self.0.subscribe()
     }

@@ -12,9 +12,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kindred_core::cluster::settings::Settings;
+use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::cluster::version::{Build, ClusterVersion};
 use kindred_core::id::ShardId;
 use kindred_wire::shards::NodeInfo;
+use parking_lot::RwLock;
 use prost::Message as _;
 use tokio::time::Instant;
 
@@ -29,6 +31,7 @@ pub(crate) struct PeerReport {
     pub(crate) info: NodeInfo,
     pub(crate) replicas: Vec<ReplicaReport>,
     pub(crate) map_epoch: u64,
+    pub(crate) key_regions: Vec<String>,
     remembered: Vec<ReplicaReport>,
     direct_address: String,
     relayed_addresses: BTreeMap<String, String>,
@@ -55,6 +58,7 @@ impl PeerReport {
             info,
             replicas: report.replicas,
             map_epoch: report.map_epoch,
+            key_regions: report.key_regions,
             remembered: report.remembered,
             direct_address: report.direct_address,
             relayed_addresses: report.relayed_addresses,
@@ -91,6 +95,8 @@ pub(crate) trait ReportSource: Send + Sync {
     fn is_short_of_disk(&self) -> bool;
     fn has_wrong_keys(&self) -> bool;
     fn map_epoch(&self) -> u64;
+    /// Takes the map with which the cluster was created, where the configuration lists more or fewer regions.
+    fn correct_initial_map(&self, initial: ShardMap);
     /// The open replicas, ordered by shard.
     fn replicas(&self) -> Vec<ReplicaReport>;
     /// Marks for a rebuild every replica whose log is shorter than a peer remembers.
@@ -101,7 +107,9 @@ pub(crate) trait ReportSource: Send + Sync {
 pub struct Reports {
     pub(crate) identity: Arc<Identity>,
     pub(crate) build: Build,
-    pub(crate) settings: Settings,
+    /// The configured settings, but with the cluster's initial regions once those are known.
+    pub(crate) settings: RwLock<Settings>,
+    pub(crate) key_regions: Vec<String>,
     pub(crate) direct_addresses: DirectAddresses,
     pub(crate) source: Arc<dyn ReportSource>,
     /// Until then, the node counts as crash-looping.
@@ -109,11 +117,44 @@ pub struct Reports {
 }
 
 impl Reports {
+    pub(crate) fn settings(&self) -> Settings {
+        self.settings.read().clone()
+    }
+
+    /// Adopts the regions with which the cluster was created. The configuration may list more or fewer.
+    pub(crate) fn adopt_regions(&self, recorded: &Settings) {
+        let mut settings = self.settings.write();
+        let adopted = settings.clone().with_regions_of(recorded);
+        if adopted != *settings
+            && let Some(initial) = adopted.initial_map()
+        {
+            self.source.correct_initial_map(initial);
+            *settings = adopted;
+        }
+    }
+
+    /// Until its data directory records the regions, a node takes them from an accepted peer whose directory does.
+    pub(crate) fn adopt_regions_of(&self, peer: &NodeInfo) {
+        if !records_settings(self.identity.cluster_version()) && records_settings(peer.cluster_version) {
+            self.adopt_regions(&peer.settings);
+        }
+    }
+
+    /// Describes a fixed setting on which this node and the peer differ, unless the handshake resolves it.
+    pub(crate) fn settings_conflict(&self, name: &str, peer: &NodeInfo) -> Option<String> {
+        let one_adopts = match records_settings(self.identity.cluster_version()) {
+            true => !records_settings(peer.cluster_version) && peer.build.supports >= ClusterVersion::ADDED_REGIONS,
+            false => records_settings(peer.cluster_version),
+        };
+        let own = if one_adopts { self.settings().with_regions_of(&peer.settings) } else { self.settings() };
+        own.conflict(&peer.settings).map(|conflict| conflict.describe("on this node", &format!("on node {name}")))
+    }
+
     pub(crate) fn info(&self) -> NodeInfo {
         NodeInfo {
             build: self.build.clone(),
             cluster_version: self.identity.cluster_version(),
-            settings: self.settings.clone(),
+            settings: self.settings(),
             is_short_of_disk: self.source.is_short_of_disk(),
             has_wrong_keys: self.source.has_wrong_keys(),
             is_crash_looping: Instant::now() < self.probation_end,
@@ -151,6 +192,7 @@ impl Reports {
             has_wrong_keys,
             is_crash_looping,
             map_epoch: self.source.map_epoch(),
+            key_regions: self.key_regions.clone(),
             replicas: self.source.replicas(),
             ..NodeReport::default()
         }
@@ -158,6 +200,7 @@ impl Reports {
 
     /// Takes in the handshake of an accepted peer.
     pub(crate) fn on_handshake(&self, hello: &Hello, peer: &PeerReport) {
+        self.adopt_regions_of(&peer.info);
         self.identity.observe_version(hello, peer.info.cluster_version);
         self.source.check_positions(&peer.remembered);
         self.direct_addresses.observe(&hello.name, &peer.direct_address, &peer.relayed_addresses);
@@ -177,8 +220,10 @@ impl Reports {
 
     /// Why this node must not exchange anything with the peer, if it must not.
     pub(crate) fn conflict_reason(&self, name: &str, peer: &NodeInfo) -> Option<String> {
-        let conflict = self.settings.conflict(&peer.settings);
-        let conflict = conflict.map(|conflict| conflict.describe("on this node", &format!("on node {name}")));
-        conflict.or_else(|| self.too_old_reason(name, peer))
+        self.settings_conflict(name, peer).or_else(|| self.too_old_reason(name, peer))
     }
+}
+
+fn records_settings(version: ClusterVersion) -> bool {
+    version >= ClusterVersion::RECORDED_SETTINGS
 }

@@ -430,6 +430,9 @@ fn migration_steps() -> Vec<Command> {
         SlotMigrationStep::Clear { epoch, keys: vec![Key::Moved(account())] },
         SlotMigrationStep::Finish { epoch },
         SlotMigrationStep::Abort { start_epoch: epoch },
+        SlotMigrationStep::Decide(Box::new(initial.with_requested_region("us"))),
+        SlotMigrationStep::Decide(Box::new(initial.with_requested_region("us").with_region_serving())),
+        SlotMigrationStep::InheritClock { time_ms: 2, recovered_ms: 1 },
     ];
     moves.map(Command::Move).into_iter().chain(slots.map(Command::Transfer)).collect()
 }

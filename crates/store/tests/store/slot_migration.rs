@@ -1,5 +1,6 @@
 //! Round-trip and golden tests for the shard map and slot migration.
 
+use kindred_core::cluster::new_region::NewRegion;
 use kindred_core::cluster::shard_map::{ShardMap, Stage};
 use kindred_core::cluster::slots::Slots;
 use kindred_core::id::{AccountId, RegionIndex, ShardId, hex};
@@ -91,4 +92,18 @@ fn abort_round_trips_and_matches_golden_file() {
     assert_eq!(codec::decode_entry(&entry_bytes), Ok(entry));
     let actual = format!("record {}\nentry {}\n", hex(&record_bytes), hex(&entry_bytes));
     assert_eq!(actual, GOLDEN_ABORT, "the format has changed:\n{actual}");
+}
+
+#[test]
+fn added_regions_round_trip_and_match_golden_file() {
+    let serving = ShardMap::initial(&["eu".to_owned()], 1).with_requested_region("us").with_region_serving();
+    let new = NewRegion { name: "ap".into(), first_shard: SHARD, bootstrap_replicas: vec![7], is_announced: true };
+    let record = Record::Map(Box::new(serving.with_new_region(new)));
+    let entry = entry(SlotMigrationStep::InheritClock { time_ms: 9, recovered_ms: 8 });
+    let record_bytes = codec::encode_record(&record);
+    let entry_bytes = codec::encode_entry(&entry);
+    assert_eq!(codec::decode_record(&Key::Map, &record_bytes), Ok(record));
+    assert_eq!(codec::decode_entry(&entry_bytes), Ok(entry));
+    let actual = format!("record {}\nentry {}\n", hex(&record_bytes), hex(&entry_bytes));
+    assert_eq!(actual, include_str!("golden_added_regions.txt"), "the format has changed:\n{actual}");
 }

@@ -25,6 +25,7 @@ use crate::workload::plan::TopologyEvent;
 use crate::workload::run_state::{Phase, Rollout, WorldCommand};
 use crate::workload::script::nodes::is_settled;
 use crate::workload::spec::WorkloadSpec;
+use crate::world::setup::{ADDED_REGIONS_MAX, REGION_NAMES};
 
 const RNG_STREAM: u64 = 1_100;
 /// Simulated time after healing in which an event in progress must complete.
@@ -49,11 +50,16 @@ pub async fn run(clients: &Clients, spec: &WorkloadSpec) {
     let (shard_events, node_events) = others.into_iter().partition(|kind| {
         matches!(
             kind,
-            TopologyEvent::Split | TopologyEvent::Merged | TopologyEvent::Aborted | TopologyEvent::DirectoryMoved
+            TopologyEvent::Split
+                | TopologyEvent::Merged
+                | TopologyEvent::Aborted
+                | TopologyEvent::DirectoryMoved
+                | TopologyEvent::RegionAdded
         )
     });
     let operator = |number| {
-        let spare = (clients.node_count()..spec.nodes.len()).collect();
+        let has_region = |node: &usize| clients.regions.iter().any(|region| spec.nodes[*node].starts_with(region));
+        let spare = (clients.node_count()..spec.nodes.len()).filter(has_region).collect();
         Operator { clients, spec, rng: spec.rng(RNG_STREAM + number), spare, splits: 0 }
     };
     tokio::join!(operator(0).run(node_events), operator(1).run(shard_events), operator(2).run(upgrades));
@@ -129,6 +135,8 @@ impl Operator<'_> {
             }
             TopologyEvent::NodeReplaced => return self.replace(region).await,
             TopologyEvent::DirectoryMoved => return self.move_directory().await,
+            TopologyEvent::RegionAdded => return Box::pin(self.add_region()).await,
+            TopologyEvent::Grown => return self.grow().await,
             TopologyEvent::Scaled => return self.scale().await,
             TopologyEvent::Joined => return self.join().await,
             TopologyEvent::Decommissioned if self.clients.node_count() <= *NODES.start() => return None,
@@ -183,6 +191,52 @@ impl Operator<'_> {
         }
         self.shrink().await?;
         self.shrink().await
+    }
+
+    async fn grow(&mut self) -> Option<()> {
+        (self.clients.node_count() == 1).then_some(())?;
+        // Before cluster version 4 this is refused, and the cluster grows under the default policy.
+        self.set_voters(1).await;
+        for _ in 1..VOTERS_DEFAULT {
+            let node = self.spare.pop()?;
+            self.add_node(node).await?;
+        }
+        self.set_voters(VOTERS_DEFAULT).await
+    }
+
+    async fn set_voters(&self, voters: u8) -> Option<()> {
+        for known in self.call(Client::topology).await?.regions {
+            self.call(async |client| client.set_region_policy(&known.region, known.survives(), voters.into()).await)
+                .await?;
+        }
+        Some(())
+    }
+
+    /// Adds the next region, and its node if it has one. The node may start first, and must then wait.
+    async fn add_region(&mut self) -> Option<()> {
+        let run_state = &self.clients.run_state;
+        let index = self.call(Client::topology).await?.regions.len();
+        let name = *REGION_NAMES.get(index).filter(|_| index < self.clients.regions.len() + ADDED_REGIONS_MAX)?;
+        let node = self.spec.nodes.iter().position(|node| node.starts_with(name));
+        match node.filter(|_| run_state.rollout() == Rollout::Finalized && self.rng.random()) {
+            Some(node) => self.send_command(WorldCommand::AddNode(node)).await?,
+            None => self.call(async |client| client.add_region(name).await).await?,
+        }
+        let serves = async |now: &GetTopologyReply| {
+            // Only a request that was refused or lost is repeated: an accepted one must finish by itself.
+            if now.shards.iter().all(|shard| shard.region != name) {
+                self.call(async |client| client.add_region(name).await).await;
+            }
+            now.regions.len() > index
+        };
+        self.wait_for_topology(&format!("region {name} does not serve"), serves).await?;
+        if let Some(node) = node.filter(|node| !run_state.members().contains(node)) {
+            self.add_node(node).await?;
+        }
+        let mut driver = Driver::clone(&self.patient_driver());
+        driver.regions = REGION_NAMES[..=index].iter().map(|name| (*name).to_owned()).collect();
+        account_migration::populate(&Arc::new(driver), index).await;
+        Some(())
     }
 
     async fn join(&mut self) -> Option<()> {

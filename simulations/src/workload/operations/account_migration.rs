@@ -57,6 +57,22 @@ pub async fn migrate_until(driver: &Arc<Driver>, rng: &mut StdRng, is_over: &imp
     join_all((0..TRAVELLERS).map(|_| travel(StdRng::from_rng(rng)))).await;
 }
 
+/// Registers an account in every region, links a companion, moves the account to `region`, and unlinks the companion.
+pub async fn populate(driver: &Arc<Driver>, region: usize) {
+    let to = &driver.regions[region];
+    let settle = async |home: usize| {
+        let request = request_id(&driver.env);
+        let account = TestAccount::register(driver, &format!("settler{request}"), home).await?;
+        let phone = account.actor("phone");
+        let session = account.link(&phone, &LinkOptions::via(home, region)).await?.session;
+        let route = Route::write(home);
+        let operator = account.actor("operator");
+        driver.retry(&operator, route, async |caller| caller.move_home(&account.account, to, request).await).await;
+        account.unlink(&phone, &account.primary(), session, route).await
+    };
+    join_all((0..driver.regions.len()).map(settle)).await;
+}
+
 impl SimAccount {
     /// Migrates the account to a random region, possibly its current one, and links or unlinks a companion meanwhile.
     pub async fn migrate(&self, actor: &Actor, options: &LinkOptions, rng: &mut StdRng) {

@@ -86,6 +86,10 @@ pub enum TopologyEvent {
     Aborted,
     /// A split or merge of the account directory, during which phones race to register new ids.
     DirectoryMoved,
+    /// A region is added, and accounts register in it and move there.
+    RegionAdded,
+    /// A cluster of one node, with one voter per shard, grows to three.
+    Grown,
 }
 
 impl TopologyEvent {
@@ -111,6 +115,8 @@ impl TopologyEvent {
             Self::Merged => "merged",
             Self::Aborted => "aborted",
             Self::DirectoryMoved => "directory_moved",
+            Self::RegionAdded => "region_added",
+            Self::Grown => "grown",
         }
     }
 }

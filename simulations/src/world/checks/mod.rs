@@ -2,6 +2,7 @@
 //!
 //! Deadlines count only *calm* time, in which every member runs and no fault disturbs the cluster.
 
+mod added_regions;
 mod assignment_changes;
 pub(super) mod cluster_version;
 mod deletions;
@@ -27,7 +28,8 @@ use crate::world::World;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The rules whose cases are counted.
-const COUNTED: [&str; 14] = [
+const COUNTED: [&str; 15] = [
+    added_regions::RULE,
     assignment_changes::RULE,
     "assignments_unstable",
     "cluster_version",
@@ -46,6 +48,7 @@ const COUNTED: [&str; 14] = [
 
 #[derive(Default)]
 pub(super) struct Checks {
+    added_regions: added_regions::AddedRegions,
     assignment_changes: assignment_changes::AssignmentChanges,
     counts: CheckerCounts,
     pub(super) repairs: repairs::Repairs,
@@ -93,6 +96,7 @@ impl World {
         self.check_cluster_version();
         self.check_handoff_deadlines();
         self.check_leftovers();
+        self.check_added_regions();
         self.track_placement_conditions();
         self.check_assignments();
     }

@@ -53,5 +53,7 @@ commands! {
         Trust; Linking
     }
     Repair(step in Command::Repair(step)): Repair { Record Revoke Publish Readmit RequireRenewal }
-    Transfer(step in Command::Transfer(step)): SlotMigrationStep { Decide Learn Freeze Stage Fence Clear Finish Abort }
+    Transfer(step in Command::Transfer(step)): SlotMigrationStep {
+        Decide Learn Freeze Stage Fence Clear Finish Abort InheritClock
+    }
 }

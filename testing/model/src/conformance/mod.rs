@@ -268,6 +268,14 @@ impl Conformance {
                         .for_each(|it| self.note_copy(it, at.shard, shift, is_staged));
                 }
             }
+            // Only a shard that has no account may take over the cluster's time.
+            Some(Command::Transfer(SlotMigrationStep::InheritClock { time_ms, recovered_ms }))
+                if owned.is_none() && !real.memory.records.values().any(|it| matches!(it, Record::Account(_))) =>
+            {
+                expected.clock.now_ms = expected.clock.now_ms.max(*time_ms);
+                expected.clock.idle_ms = expected.clock.now_ms;
+                expected.clock.recovered_ms = *recovered_ms;
+            }
             Some(Command::Tick) if !found.clock.is_repairing() => {
                 expected.lost_sign_outs.retain(|session, _| found.lost_sign_outs.contains_key(session));
             }

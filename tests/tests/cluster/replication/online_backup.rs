@@ -481,7 +481,7 @@ async fn damaged_backup_or_wrong_configuration_is_refused_before_writing() {
 
         let regions = REGIONS.map(String::from);
         for (settings, key) in [
-            (Settings::of_map(&ShardMap::initial(&regions[..2], 1)), settings::REGIONS),
+            (Settings::of_map(&ShardMap::initial(&regions[1..], 1)), settings::REGIONS),
             (Settings::of_map(&ShardMap::initial(&regions, 2)), settings::SHARDS_PER_REGION),
             (to.settings.clone().with(settings::CLUSTER_ID, "00".repeat(16)), settings::CLUSTER_ID),
             (to.settings.clone().with(settings::ISSUER, "https://other.example"), settings::ISSUER),

@@ -1,4 +1,5 @@
 mod account_migration;
+mod added_region;
 mod directory;
 mod health;
 mod nodes;

@@ -14,7 +14,7 @@ use super::{FORMING, Facts, Finding, Level, Linking, USERS_AFFECTED, is_caught_u
 use crate::output::timestamp;
 use crate::topology::balance::{Balance, assigned, copying_to};
 use crate::topology::tolerance::Tolerance;
-use crate::topology::{has_leader, named, pending_change, progress};
+use crate::topology::{has_leader, named, pending_change, progress, region_progress};
 
 pub(super) fn all(facts: &Facts<'_>, linking: Option<&Linking>) -> Vec<Finding> {
     if facts.topology.nodes.is_empty() {
@@ -40,6 +40,10 @@ pub(super) fn all(facts: &Facts<'_>, linking: Option<&Linking>) -> Vec<Finding> 
     findings.extend(linking.into_iter().flat_map(linking_notices));
     findings.extend(upgrade(facts));
     findings.extend(rebalancing(facts));
+    findings.extend(
+        region_progress(facts.topology)
+            .map(|message| Finding::new("region_adding", Healthy, message, "Wait, and start any node that is down.")),
+    );
     findings.extend(facts.topology.transfer.map(|transfer| {
         Finding::new(
             "resharding",

@@ -7,7 +7,9 @@ mod screen;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kindred_core::cluster::membership::VOTER_LAG_MAX;
+use kindred_core::cluster::settings::RESTORED_SINGLE_NODE;
 use kindred_core::cluster::version::ClusterVersion;
+use kindred_core::disaster_recovery::incarnation;
 use kindred_health::faults::{Fault, open_worst_first};
 use kindred_health::snapshot::{Anomaly, Snapshot};
 use kindred_wire::pb::admin::v1 as pb;
@@ -161,6 +163,7 @@ impl Report {
             |shard: &&pb::ShardStanding| shard.slots > 0 || (shard.region.is_empty() && !is_new(shard.shard));
         let shards = topology.shards.iter().filter(is_in_use).collect();
         let details = status.nodes.iter().map(|node| (node.name.as_str(), node)).collect();
+        let expected_nodes = expected_nodes.or(is_single_node(status, topology).then_some(1));
         let facts = Facts { status, topology, shards, details, expected_nodes };
         let linking = linking.map(Linking::new);
         let mut findings = findings::all(&facts, linking.as_ref());
@@ -244,6 +247,14 @@ impl Facts<'_> {
         });
         differing.filter(|(_, nodes)| !nodes.is_empty()).collect()
     }
+}
+
+/// Whether the cluster was created with one node and still has one. What remains of a larger cluster after a restore
+/// or a recovery is waiting for its other nodes.
+fn is_single_node(status: &pb::GetClusterStatusReply, topology: &pb::GetTopologyReply) -> bool {
+    let [node] = topology.nodes.as_slice() else { return false };
+    let began_alone = incarnation::of(topology.version) == 0 || status.settings.contains_key(RESTORED_SINGLE_NODE);
+    began_alone && topology.shards.iter().flat_map(|shard| &shard.members).all(|member| member.node == node.name)
 }
 
 fn is_caught_up(member: &pb::MemberStanding) -> bool {

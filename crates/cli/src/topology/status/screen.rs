@@ -88,6 +88,7 @@ impl Report {
         let ShardCounts { total, with_quorum, with_all_voters } = self.shards;
         let tolerance = self.tolerance.map(|tolerance| match (tolerance.quorum, tolerance.nodes) {
             (false, _) => "none: a shard has no quorum".to_owned(),
+            (true, 0) if self.members().count() == 1 => "none: a single node tolerates no failure".to_owned(),
             (true, 0) => "none: one more failure can stop a shard".to_owned(),
             (true, _) => format!("survives the loss of {tolerance}"),
         });

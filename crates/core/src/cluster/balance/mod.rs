@@ -173,21 +173,21 @@ impl Draft<'_> {
         }
     }
 
-    /// Gives a shard of a split to the least busy nodes, and any other shard to those of its present members.
+    /// Gives a new shard to the least busy nodes, and any other shard to those of its present members.
     fn assign_new_shards(&mut self) {
         let cluster = self.cluster;
         for (&shard, &home) in &self.homes {
-            let is_split = cluster.map.bootstrapping().is_some_and(|split| split.to == shard);
+            let is_new = cluster.map.new_shards().any(|(new, _)| new == shard);
             let members = cluster.members(shard);
             let is_known = |member: &Member| member.is_dead || cluster.registry.nodes.contains_key(&member.node);
-            if self.next.contains_key(&shard) || (members.is_empty() && !is_split) || !members.iter().all(is_known) {
+            if self.next.contains_key(&shard) || (members.is_empty() && !is_new) || !members.iter().all(is_known) {
                 continue;
             }
             // If every member has a copy, any choice among them is free.
             let is_free = members.iter().all(|member| cluster.can_receive(&member.node));
             let counts = self.replica_counts();
             let choose = |current: &Assignment| {
-                Choice { cluster, shard, home, current, counts: &counts, may_copy: is_split }.choose()
+                Choice { cluster, shard, home, current, counts: &counts, may_copy: is_new }.choose()
             };
             // After a disaster recovery, the only member may be outside a confined region. It stays until the repair.
             let free = is_free.then(|| choose(&Assignment::default())).filter(|free| !free.voters.is_empty());

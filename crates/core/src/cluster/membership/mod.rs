@@ -173,6 +173,14 @@ impl ShardView<'_> {
         let placed = self.registry.placed.get(&self.shard).map_or(&[][..], Vec::as_slice);
         let policy = self.registry.policy(self.home);
         let mut ranked = voters(&sites, (self.shard, self.home), Policy { voters: u8::MAX, ..policy }, placed);
+        // A sole vote stays where it is, so that a node that has only just joined can fail without harm.
+        if policy.voters == 1 {
+            let has = |node: &str, property: fn(&Member) -> bool| self.replicas_on(node).any(property);
+            let is_placed = |node: &str| placed.iter().any(|wanted| wanted == node);
+            ranked.sort_by_key(|node| {
+                (!is_placed(node), has(node, |it| it.lacks_keys), !has(node, |it| it.is_voter && it.is_reachable))
+            });
+        }
         // Other members stand in for assigned voters that have not joined yet or are dead.
         if let Some(assignment) = self.registry.assignments.get(&self.shard) {
             let is_assigned = |node: &str| assignment.voters.iter().any(|voter| voter == node);

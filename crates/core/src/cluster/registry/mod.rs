@@ -17,8 +17,10 @@ use std::collections::BTreeMap;
 
 use crate::cluster::assignment::{Assignment, AssignmentChanges, ReplicaPolicy};
 use crate::cluster::settings::{self, Settings};
+use crate::cluster::shard_map::ShardMap;
 use crate::cluster::trust::{Trust, TrustStep};
 use crate::cluster::version::ClusterVersion;
+use crate::disaster_recovery::incarnation;
 use crate::id::{RegionIndex, ShardId};
 use crate::limits::{
     ADDRESS_BYTES_MAX, FORMER_MAX, NODE_NAME_BYTES_MAX, NODES_MAX, PLACED_MAX, POLICIES_MAX, SETTING_BYTES_MAX,
@@ -107,8 +109,13 @@ pub enum Survival {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
     pub survives: Survival,
-    /// Voters per shard: 3 or 5.
+    /// Voters per shard: one of [`Self::VOTER_COUNTS`].
     pub voters: u8,
+}
+
+impl Policy {
+    /// One voter needs [`ClusterVersion::SINGLE_VOTER`].
+    pub const VOTER_COUNTS: [u8; 3] = [1, VOTERS_DEFAULT, VOTERS_MAX];
 }
 
 impl Default for Policy {
@@ -249,7 +256,41 @@ impl Registry {
 
     /// The highest voter count of any shard.
     fn voters_max(&self) -> u8 {
-        self.policies.values().map(|policy| policy.voters).fold(VOTERS_DEFAULT, u8::max)
+        let is_default_unused = (1..=self.policies.len()).contains(&self.region_count());
+        let least = if is_default_unused { 1 } else { VOTERS_DEFAULT };
+        self.policies.values().map(|policy| policy.voters).fold(least, u8::max)
+    }
+
+    /// 0 until the settings are recorded.
+    fn region_count(&self) -> usize {
+        self.settings.list(settings::REGIONS).chain(self.settings.list(settings::ADDED_REGIONS)).count()
+    }
+
+    /// Records the regions that the map has gained. They get one voter if every other region has one. `None` if
+    /// nothing changes.
+    pub(crate) fn with_regions_of(mut self, map: &ShardMap) -> Option<Self> {
+        let known = self.region_count();
+        let count = map.region_names().count();
+        if !(1..count).contains(&known) {
+            return None;
+        }
+        if self.voters_max() == 1 {
+            let gained = (0..).map(RegionIndex).take(count).skip(known);
+            self.policies.extend(gained.map(|region| (region, Policy { voters: 1, ..Policy::default() })));
+        }
+        let added: Vec<_> = map.region_names().skip(map.initial_regions()).collect();
+        self.settings.0.insert(settings::ADDED_REGIONS.to_owned(), added.join(", "));
+        self.version += 1;
+        Some(self)
+    }
+
+    /// Notes whether the cluster has always had one node. Call it before a restore or recovery forgets the nodes.
+    pub fn record_size_before_recovery(&mut self) {
+        let was_single = self.settings.0.remove(settings::RESTORED_SINGLE_NODE).is_some();
+        let is_single = self.nodes.len() <= 1 && (was_single || incarnation::of(self.version) == 0);
+        if is_single && self.cluster_version >= ClusterVersion::SINGLE_VOTER {
+            self.settings.0.insert(settings::RESTORED_SINGLE_NODE.to_owned(), true.to_string());
+        }
     }
 
     /// Number of Active nodes other than `name`.
@@ -381,7 +422,7 @@ impl Registry {
     }
 
     fn set_policy(&mut self, region: RegionIndex, policy: Policy) -> Result<(), Rejection> {
-        if ![VOTERS_DEFAULT, VOTERS_MAX].contains(&policy.voters) {
+        if !Policy::VOTER_COUNTS.contains(&policy.voters) {
             return Err(Rejection::InvalidRequest("voters"));
         }
         if policy.voters > self.voters_max() {

@@ -20,12 +20,15 @@ impl Tx<'_> {
         let is_done = match (step, known, self.shard.ownership) {
             (SlotMigrationStep::Decide(next), Some(known), _) if **next == known => true,
             // Gateways replay a lost revocation to the shard that published it, so the session must stay there.
-            (SlotMigrationStep::Decide(_), ..) if self.is_in_repair_window() => {
+            (SlotMigrationStep::Decide(next), known, _)
+                if self.is_in_repair_window() && !is_region_step(known.as_ref(), next) =>
+            {
                 return Ok(Err(Rejection::InvalidRequest("recovery")));
             }
             (SlotMigrationStep::Decide(next), known, _) => {
                 let follows = next.epoch == epoch + 1 && known.is_none_or(|known| known.moving().is_none());
                 if follows && let Some(metadata) = next.directory.first() {
+                    self.record_regions(next)?;
                     // The metadata shard may itself be the source.
                     self.adopt_map(*metadata, next.as_ref().clone());
                 }
@@ -33,8 +36,17 @@ impl Tx<'_> {
             }
             (SlotMigrationStep::Learn { shard, map }, ..) => {
                 if map.epoch > epoch {
+                    self.record_regions(map)?;
                     self.adopt_map(*shard, map.as_ref().clone());
                 }
+                true
+            }
+            (SlotMigrationStep::InheritClock { time_ms, recovered_ms }, None, _)
+                if self.shard.last_status_index == 0 =>
+            {
+                self.shard.time_ms = self.now().max(*time_ms);
+                self.shard.idle_ms = self.shard.time_ms;
+                self.shard.recovered_ms = *recovered_ms;
                 true
             }
             (step, Some(map), Some(ownership)) => self.apply_transfer_step(&map, ownership, step)?,
@@ -86,6 +98,17 @@ impl Tx<'_> {
             _ => return Ok(false),
         }
         Ok(true)
+    }
+
+    /// Has no effect outside the metadata shard.
+    fn record_regions(&mut self, map: &ShardMap) -> Result<(), ReadError> {
+        if map.has_gained_regions()
+            && let Some(registry) = record!(Registry, self.get(&Key::Registry)?)
+            && let Some(next) = registry.with_regions_of(map)
+        {
+            self.put(Key::Registry, Record::Registry(next));
+        }
+        Ok(())
     }
 
     fn adopt_map(&mut self, shard: ShardId, map: ShardMap) {
@@ -191,4 +214,9 @@ impl Tx<'_> {
         self.delete(key.clone());
         Ok(())
     }
+}
+
+/// Whether `next` begins, advances or completes the addition of a region.
+fn is_region_step(known: Option<&ShardMap>, next: &ShardMap) -> bool {
+    known.and_then(|known| known.new_region.as_ref()) != next.new_region.as_ref()
 }

@@ -2,6 +2,7 @@
 
 mod balance;
 mod directory;
+mod new_region;
 mod region_keys;
 mod registry;
 mod shard_map;

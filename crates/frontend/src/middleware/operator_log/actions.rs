@@ -398,6 +398,14 @@ impl Action for admin::SetRegionPolicyRequest {
     }
 }
 
+impl Action for admin::AddRegionRequest {
+    type Reply = admin::AddRegionReply;
+
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject { region: Some(self.region.clone()), ..Subject::default() })
+    }
+}
+
 impl Action for admin::SetReplicaPolicyRequest {
     type Reply = admin::SetReplicaPolicyReply;
 

@@ -49,6 +49,10 @@ pub fn request(fixture: &Fixture, name: &str, case: Case) -> Vec<u8> {
             pb::SetNodeStateRequest { node: node(case), state }.encode_to_vec()
         }
         "SetRegionPolicy" => policy(case).encode_to_vec(),
+        "AddRegion" => {
+            let region = if case == Case::Oversized { "r".repeat(65) } else { policy(case).region };
+            pb::AddRegionRequest { region }.encode_to_vec()
+        }
         "SetReplicaPolicy" => {
             let learners = Some(if case == Case::Oversized { 257 } else { 1 });
             pb::SetReplicaPolicyRequest { region: policy(case).region, learners, is_confined: false }.encode_to_vec()

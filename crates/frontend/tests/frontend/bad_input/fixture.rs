@@ -137,7 +137,9 @@ impl Fixture {
             "kindred.account.v1.Lifecycle" => super::lifecycle::request(self, name, case),
             "kindred.account.v1.Logins" => super::logins::request(self, name, case),
             "kindred.admin.v1.Accounts" => super::accounts::request(case),
-            "kindred.admin.v1.Admin" | "kindred.admin.v1.Placement" => admin_calls::request(self, name, case),
+            "kindred.admin.v1.Admin" | "kindred.admin.v1.Placement" | "kindred.admin.v1.Regions" => {
+                admin_calls::request(self, name, case)
+            }
             "kindred.admin.v1.Bootstrap" => kindred_wire::pb::admin::v1::InitRequest { dry_run: true }.encode_to_vec(),
             // Both requests begin with the same fields.
             "kindred.admin.v1.Backups" if matches!(name, "HoldBackup" | "ReadBackup") => {

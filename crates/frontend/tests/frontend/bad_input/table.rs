@@ -434,6 +434,16 @@ pub const TABLE: &[Row] = &[
         own: &[(C::Empty, Field("shard")), (C::Oversized, Field("node")), (C::WrongLength, NODE_NAMES)],
     },
     Row {
+        method: "kindred.admin.v1.Regions/AddRegion",
+        shared: &[OPERATOR, ANY_REGION],
+        own: &[
+            (C::Empty, Field("region")),
+            (C::Oversized, Field("region")),
+            (C::WrongLength, NotApplicable("region names have no fixed length")),
+            (C::UnknownRegion, Field("region")),
+        ],
+    },
+    Row {
         method: "kindred.admin.v1.Placement/AbortSlotTransfer",
         shared: &[OPERATOR, CLUSTER_WIDE],
         own: &[

@@ -707,6 +707,10 @@ impl LocalReplicas for MemoryShards {
 }
 
 impl ClusterView for MemoryShards {
+    fn any_node_has_key(&self, region: &str) -> bool {
+        self.map().region(region).is_some()
+    }
+
     fn cluster(&self) -> Option<ClusterId> {
         Some(CLUSTER)
     }

@@ -359,7 +359,7 @@ impl PeerConnection {
         let first = first.map_err(describe_status)?.ok_or("the peer closed the connection")?;
         let (peer, NodeInfo { build, settings, .. }) = self.check_hello(&first)?;
         tracing::info!(peer = self.name, version = build.version, commit = build.commit, "connected to a peer");
-        for difference in self.reports.settings.differences(&settings).filter(|found| !FIXED.contains(&found.key)) {
+        for difference in self.reports.settings().differences(&settings).filter(|found| !FIXED.contains(&found.key)) {
             let difference = difference.describe("on this node", &format!("on node {}", self.name));
             tracing::warn!(difference, "a setting that should be the same on all nodes differs");
         }

@@ -1,6 +1,7 @@
 //! The shard record, the shard map and slot migration steps.
 
 use kindred_core::account::event_log::EventPosition;
+use kindred_core::cluster::new_region::NewRegion;
 use kindred_core::cluster::shard_map::{RegionShards, ShardMap, SlotMigration, Stage};
 use kindred_core::cluster::slots::Slots;
 use kindred_core::id::{ShardId, Slot};
@@ -19,6 +20,7 @@ struct_codec! {
     }
     SlotOwnership = SlotOwnership { shard, owned, frozen, since_ms }
     RegionShards = RegionShards { name, shards }
+    NewRegion = NewRegion { name, first_shard, bootstrap_replicas, is_announced }
     (ShardId, Slots) = ShardSlots(shard, slots)
     (ShardId, EventPosition) = RemovedLog(shard, last)
     SlotMigration = SlotMigration { from, to, slots, start_epoch, stage }
@@ -63,6 +65,8 @@ impl Codec<pb::ShardMap> for ShardMap {
             transfer,
             leftovers,
             removed_logs,
+            added_regions,
+            new_region,
         } = self;
         let directory_slots = if directory.len() > 1 { directory_slots.to_proto() } else { Vec::new() };
         to_message!(
@@ -74,7 +78,9 @@ impl Codec<pb::ShardMap> for ShardMap {
             next_shard,
             transfer,
             leftovers,
-            removed_logs
+            removed_logs,
+            added_regions,
+            new_region
         )
     }
 
@@ -94,6 +100,8 @@ impl Codec<pb::ShardMap> for ShardMap {
             transfer: Codec::from_proto(map.transfer, what)?,
             leftovers: Codec::from_proto(map.leftovers, what)?,
             removed_logs: Codec::from_proto(map.removed_logs, what)?,
+            added_regions: map.added_regions,
+            new_region: Codec::from_proto(map.new_region, what)?,
         })
     }
 }
@@ -116,6 +124,9 @@ impl Codec<pb::SlotMigrationStep> for SlotMigrationStep {
             Self::Clear { epoch, keys } => (*epoch, Step::Clear(to_message!(LeftoverKeys, keys))),
             Self::Finish { epoch } => (*epoch, Step::Finish(pb::Unit {})),
             Self::Abort { start_epoch } => (*start_epoch, Step::Abort(pb::Unit {})),
+            Self::InheritClock { time_ms, recovered_ms } => {
+                (0, Step::InheritClock(to_message!(InheritClock, time_ms, recovered_ms)))
+            }
         };
         pb::SlotMigrationStep { epoch, step: Some(step) }
     }
@@ -134,6 +145,9 @@ impl Codec<pb::SlotMigrationStep> for SlotMigrationStep {
             Step::Clear(clear) => Self::Clear { epoch, keys: Codec::from_proto(clear.keys, what)? },
             Step::Finish(_) => Self::Finish { epoch },
             Step::Abort(_) => Self::Abort { start_epoch: epoch },
+            Step::InheritClock(pb::InheritClock { time_ms, recovered_ms }) => {
+                Self::InheritClock { time_ms, recovered_ms }
+            }
         })
     }
 }
