@@ -1,7 +1,7 @@
 """What surrounds a deployment: a public CA, DNS, an app with a login, and its users' browsers.
 
-To try things by hand, run `python3 -i tests/machine/environment.py PROGRAMS NAME...` as root. It boots a machine with the
-package for each name, and deletes them when Python exits.
+To try things by hand, run `python3 -i tests/machine/environment.py PROGRAMS NAME...` as root. It boots a machine
+with the package for each name, and deletes them when Python exits.
 """
 
 import atexit
