@@ -203,6 +203,9 @@ def test_a_private_ca(cluster, phone, tmp_path):
     assert "pass its CA as `ca`" in failure(change(None)).message
     # The request was not sent to the untrusted node, so it goes to the next.
     assert run(change(None, cluster.urls[0])) == []
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("KINDRED_BACKEND_CA", str(saved_on_windows))
+        assert run(change(None)) == []
 
 
 def test_settings_come_from_the_environment(cluster, phone, monkeypatch):

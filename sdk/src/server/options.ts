@@ -1,4 +1,5 @@
 import { createHmac } from 'node:crypto';
+import { readFileSync } from 'node:fs';
 import { invalid, type KindredError } from '../errors.js';
 import type { BackendSettings } from './backend/transport.js';
 import type { CheckSettings } from './checks/checker.js';
@@ -12,7 +13,10 @@ export interface ServerOptions {
   backendUrl?: string | readonly string[];
   /** A key from the nodes' `backend.keys` file. The default is `KINDRED_BACKEND_KEY`. */
   backendKey?: string;
-  /** The PEM certificates of the CAs to trust for the backend listeners, in place of Node's. */
+  /**
+   * The PEM certificates of the CAs to trust for the backend listeners, in place of Node's. The default is the file
+   * that `KINDRED_BACKEND_CA` names.
+   */
   ca?: string | Buffer;
   /** One or more `whsec_…` secrets, separated by white space. The default is `KINDRED_WEBHOOK_SECRET`. */
   webhookSecret?: string;
@@ -50,7 +54,7 @@ export function readOptions(options: ServerOptions): BackendSettings & CheckSett
     const expected = "a key from the nodes' backend.keys file, without its name: 32 to 256 printable ASCII characters";
     throw invalid('backendKey or KINDRED_BACKEND_KEY', expected);
   }
-  const { ca, requireDpop = true, enforceLocks = false } = options;
+  const { ca = readCaFile(), requireDpop = true, enforceLocks = false } = options;
   if (ca !== undefined && !String(ca).includes('-----BEGIN '))
     throw invalid('ca', 'the text of a PEM file, not a path');
   if (typeof requireDpop !== 'boolean') throw invalid('requireDpop', 'true or false');
@@ -66,6 +70,18 @@ export function readOptions(options: ServerOptions): BackendSettings & CheckSett
     isNonceKeyFixed: options.nonceKey !== undefined,
     proofsMax: PROOFS_MAX,
   };
+}
+
+function readCaFile(): string | undefined {
+  const path = process.env.KINDRED_BACKEND_CA?.trim();
+  if (!path) return undefined;
+  try {
+    const text = readFileSync(path, 'utf8');
+    if (text.includes('-----BEGIN ')) return text;
+  } catch {
+    // A missing file needs the same advice as a wrong one.
+  }
+  throw invalid('KINDRED_BACKEND_CA', "the path of a readable PEM file; copy the cluster's ca.pem to this machine");
 }
 
 function toList(value: string | readonly string[] = []): string[] {

@@ -10,7 +10,7 @@ import { pipeline } from 'node:stream';
 import { createServer as createTlsServer } from 'node:tls';
 import express from 'express';
 import { Webhook } from 'standardwebhooks';
-import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest';
+import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest';
 import { WebSocket, WebSocketServer } from 'ws';
 import { Kindred, type KindredOptions, memoryStorage } from '../../src/index.js';
 import { createKindredServer, type KindredEvent, type ServerOptions } from '../../src/server/index.js';
@@ -404,6 +404,12 @@ test('a private CA is trusted only if it is configured', async () => {
   const { kindred } = create({ ...settings, backendUrl, ca: `\ufeff${read('ca.pem').replaceAll('\n', '\r\n')}` });
   await kindred.ready();
   await expect(kindred.lock({ account: 'nobody', reason: 'a' })).rejects.toMatchObject({ reason: 'ACCOUNT_NOT_FOUND' });
+
+  onTestFinished(() => void vi.unstubAllEnvs());
+  vi.stubEnv('KINDRED_BACKEND_CA', join(cluster.tls, 'ca.pem'));
+  await create({ ...settings, backendUrl }).kindred.ready();
+  vi.stubEnv('KINDRED_BACKEND_CA', join(cluster.tls, 'missing.pem'));
+  expect(() => create({ ...settings, backendUrl })).toThrow('KINDRED_BACKEND_CA');
 });
 
 test('revocations survive the loss of a node, and known sessions the loss of all', async () => {

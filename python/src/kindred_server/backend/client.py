@@ -79,7 +79,8 @@ class Backend:
     Args:
         url: The nodes' backend listeners, as a list or separated by commas. It defaults to `KINDRED_BACKEND_URL`.
         key: A key from the nodes' `backend.keys` file. It defaults to `KINDRED_BACKEND_KEY`.
-        ca: The path of a PEM file with a private CA, or a TLS context. It defaults to the system's CAs.
+        ca: The path of a PEM file with a private CA, or a TLS context. It defaults to `KINDRED_BACKEND_CA`, or else
+            to the system's CAs.
 
     Raises:
         ConfigurationError: The URL or the key is missing or malformed, or `ca` cannot be read.

@@ -39,7 +39,7 @@ class Nodes:
                 "the backend key must be 32 to 256 printable ASCII characters without spaces; use the KEY of a line "
                 "`NAME KEY` in the nodes' backend.keys file"
             )
-        self._tls = _tls_context(ca)
+        self._tls = _tls_context(ca if ca is not None else os.environ.get("KINDRED_BACKEND_CA", "").strip() or None)
 
     async def call(self, url: str, path: str, body: Object) -> Object:
         try:
