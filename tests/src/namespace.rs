@@ -55,6 +55,11 @@ impl Namespace {
         Ok(String::from_utf8(output.stdout)?)
     }
 
+    /// Moves this thread into the namespace, with the threads and processes that it starts from now on.
+    pub fn enter(&self) -> io::Result<()> {
+        Ok(move_into_link_name_space(File::open(self.path())?.as_fd(), Some(LinkNameSpaceType::Network))?)
+    }
+
     /// Connects from inside the namespace.
     pub async fn connect(&self, address: SocketAddr) -> io::Result<TcpStream> {
         let namespace = File::open(self.path())?;

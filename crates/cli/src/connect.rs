@@ -64,7 +64,7 @@ pub struct TlsArgs {
     ///
     /// It must contain ca.pem, gateway.pem and gateway.key. `kindred ctl` uses operator.pem and operator.key instead of
     /// the gateway files. A directory with tls.crt, tls.key and ca.crt also works, as does one that holds such a
-    /// directory for each role.
+    /// directory for each role. After `kindred setup`, the default is the machine's own certificates.
     #[arg(long, value_name = "DIR", env = "KINDRED_TLS", global = true)]
     tls: Option<PathBuf>,
     /// PEM file with the trusted CA certificates. Overrides the one in --tls.
@@ -102,6 +102,13 @@ impl TlsArgs {
         }
         let given = [&self.cert, &self.certificate_key, &self.cacert];
         let in_directory = self.tls.as_deref().map(|dir| certificates::find(dir, role));
+        if in_directory.is_none()
+            && given.iter().all(|path| path.is_none())
+            && let Some(files) = certificates::managed::find(role)
+        {
+            let advice = "cannot use this machine's certificate, which needs sudo and a running kindred-agent";
+            return Tls::new(Arc::new(Tcp), files).map(Some).context(advice).map_err(Exit::usage);
+        }
         let files = certificates::override_files(in_directory, given).ok_or_else(|| missing_files(role, given))?;
         let flags = if given.iter().all(|path| path.is_none()) { "--tls" } else { "--cert, --key and --cacert" };
         Tls::client(Arc::new(Tcp), files, &self.server_identity).map(Some).context(flags).map_err(Exit::usage)

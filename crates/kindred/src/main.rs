@@ -2,10 +2,12 @@
 //!
 //! `demo`, `chaos`, `bench` and `sim` are separate programs; see [`tools`].
 
+mod agent;
 mod companion;
 mod config;
 mod crash_log;
 mod ctl;
+mod deployment;
 mod dev;
 mod disaster_recovery;
 #[cfg(test)]
@@ -22,6 +24,7 @@ mod progress;
 mod references;
 mod serve;
 mod session;
+mod setup;
 mod sidecar;
 mod telemetry;
 mod token;
@@ -51,7 +54,7 @@ fn build() -> Build {
 
 /// A replicated session store for multi-device accounts. Linking a device never ends another session.
 ///
-/// To get started, run `kindred dev`.
+/// To get started, run `kindred dev`. For production, run `kindred setup`.
 ///
 /// Exit codes: 0 success; 1 failure, or a check found a violation; 2 invalid arguments or configuration; 3 refused, do
 /// not retry; 4 unavailable or outcome unknown, retry the same command.
@@ -68,6 +71,21 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
+    /// Set this machine up for production, add machines, or restore a lost one.
+    ///
+    /// Without a subcommand, it writes the configuration, secrets and certificates to /etc/kindred, starts the services
+    /// and checks them. It needs root. The first run needs --domain and --issuer, and asks for them on a terminal.
+    ///
+    /// A later run changes only the settings that you pass, and an empty value clears one. It changes no secret, and
+    /// restarts only the services whose files have changed.
+    ///
+    /// JSON output has `machine`, `started`, `checks`, `restored`, `recovery_file`, `recovery_file_changed`, `app_file`,
+    /// `notes`, and the app's settings as `app`, with null for secrets.
+    Setup(Box<setup::Args>),
+    /// Renew certificates, save backups, end idle sessions and admit invited machines.
+    ///
+    /// `kindred setup` runs it as a service on each machine.
+    Agent(agent::Args),
     /// Run a cluster node.
     ///
     /// On SIGTERM or SIGINT, the node turns unready, transfers its leadership and closes the store. SIGHUP reloads the
@@ -141,7 +159,7 @@ enum Command {
     Recover(disaster_recovery::Args),
     /// Create and change the regions' key-encryption keys.
     Keys(region_keys::Args),
-    /// Generate a CA and certificates for development.
+    /// Generate a CA and certificates that you distribute and renew yourself.
     Certificates(certificates::Args),
     /// Inspect a node's configuration.
     #[command(subcommand)]
@@ -154,6 +172,12 @@ enum Command {
         /// The shell to print the script for.
         #[arg(value_enum)]
         shell: clap_complete::Shell,
+    },
+    /// Write the manual pages of all commands, for packages.
+    #[command(hide = true)]
+    Manual {
+        #[arg(long, value_name = "DIR")]
+        out: std::path::PathBuf,
     },
     /// Print the optimization level of this build, for benchmark reports.
     #[command(hide = true)]
@@ -171,6 +195,8 @@ fn main() -> ExitCode {
 
 fn run(command: Command) -> anyhow::Result<()> {
     match command {
+        Command::Setup(args) => runtime(1)?.block_on(setup::run(*args)),
+        Command::Agent(args) => runtime(1)?.block_on(agent::run(args)),
         Command::Serve(args) => serve::run(args),
         Command::Dev(args) => runtime(1)?.block_on(dev::run(args)),
         Command::Demo(args) => tools::exec("demo", &args.arguments),
@@ -194,6 +220,10 @@ fn run(command: Command) -> anyhow::Result<()> {
             clap_complete::generate(shell, &mut Cli::command(), "kindred", &mut script);
             print!("{}", String::from_utf8(script)?);
             Ok(())
+        }
+        Command::Manual { out } => {
+            std::fs::create_dir_all(&out)?;
+            Ok(clap_mangen::generate_to(Cli::command(), out)?)
         }
         Command::OptLevel => {
             println!("{}", env!("BUILT_WITH_OPT_LEVEL"));

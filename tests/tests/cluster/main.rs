@@ -7,6 +7,7 @@ mod cli;
 mod compatibility;
 mod console;
 mod custom_cluster;
+mod deployment;
 mod gateway;
 mod linking;
 mod node;

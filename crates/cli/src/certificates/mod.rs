@@ -1,6 +1,7 @@
-//! A certificate authority (CA) for development and tests. One directory holds the CA and certificates for the nodes,
-//! a gateway and an operator. Production deployments supply their own certificates.
+//! A certificate authority (CA) for local clusters and manual deployments. One directory holds the CA and certificates
+//! for the nodes, a gateway and an operator.
 
+pub mod managed;
 pub mod self_signed;
 
 use std::path::{Path, PathBuf};
@@ -119,7 +120,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     if is_flat {
         let nodes = args.nodes.join(", ");
         println!("{out}: wrote certificates for {nodes}, gateway, operator; the CA certificate is ca.pem");
-        println!("Use these for development and tests only: the CA's private key is in the same directory.");
+        println!("They last a year. Keep ca.key, the CA's private key, out of the cluster.");
     } else {
         println!("{out}: wrote node/, gateway/ and operator/, each with tls.crt, tls.key and ca.crt");
         println!("Give each directory only to its role. Keep ca.key, the CA's private key, out of the cluster.");

@@ -21,6 +21,7 @@ use self::backend::{BackendArgs, BackendSettings};
 use self::console::ConsoleArgs;
 use self::gateway::{Endpoints, GatewayArgs};
 use self::lan::LanArgs;
+pub use self::lan::address::Host;
 use self::ports::{PortArgs, Ports};
 
 #[derive(Debug, clap::Args)]

@@ -19,6 +19,7 @@ use super::limits::{INTERVAL_SECONDS_MAX, ROUND_SECONDS_MAX};
 use super::login::{Login, OAuthClient};
 use super::transport::http_client;
 
+pub(super) const ACCOUNT_DEFAULT: &str = "kindred-probe";
 const KEY_BYTES_MIN: usize = 32;
 
 // URLs are parsed after clap, whose errors would repeat a password in one.
@@ -26,22 +27,28 @@ const KEY_BYTES_MIN: usize = 32;
 pub struct Args {
     /// The gateway's public URL as your app has it, with any path prefix.
     #[arg(long, value_name = "URL")]
+    #[arg(env = "KINDRED_PROBE_URL", hide_env_values = true)]
     url: String,
     /// The origin of your web app, such as https://app.example.com.
     #[arg(long, value_name = "ORIGIN")]
+    #[arg(env = "KINDRED_PROBE_ORIGIN", hide_env_values = true)]
     origin: String,
     /// File with a random secret of at least 32 characters, from which the phone's key is derived. Keep it: only this
     /// secret can use the account again.
     #[arg(long, value_name = "FILE")]
+    #[arg(env = "KINDRED_PROBE_KEY_FILE", hide_env_values = true)]
     key_file: PathBuf,
     /// The test user's account id. The probe registers it if it is unused, so never name a person.
-    #[arg(long, value_name = "ID", default_value = "kindred-probe")]
+    #[arg(long, value_name = "ID", default_value = ACCOUNT_DEFAULT)]
+    #[arg(env = "KINDRED_PROBE_ACCOUNT", hide_env_values = true)]
     account: String,
     /// Also GET this URL of your own API with the new session's token, and expect a status of 2xx.
     #[arg(long, value_name = "URL")]
+    #[arg(env = "KINDRED_PROBE_API_URL", hide_env_values = true)]
     api_url: Option<String>,
     /// PEM certificates to trust besides the system's. The file is read for each round.
     #[arg(long, value_name = "FILE")]
+    #[arg(env = "KINDRED_PROBE_CA_FILE", hide_env_values = true)]
     ca_file: Option<PathBuf>,
     /// Time limit of a whole round.
     #[arg(long, value_name = "DURATION", default_value = "15s",
@@ -49,9 +56,11 @@ pub struct Args {
     timeout: u64,
     /// Start a round this often, until a signal stops the probe [default: run one round].
     #[arg(long, value_name = "DURATION", value_parser = seconds_in::<u64>(1..=INTERVAL_SECONDS_MAX))]
+    #[arg(env = "KINDRED_PROBE_INTERVAL", hide_env_values = true)]
     pub(super) interval: Option<u64>,
     /// Address for /livez, /readyz and /metrics, over plain HTTP. Do not expose it.
     #[arg(long, value_name = "HOST:PORT", requires = "interval")]
+    #[arg(env = "KINDRED_PROBE_LISTEN_OPERATIONS", hide_env_values = true)]
     pub(super) listen_operations: Option<String>,
     /// Output format.
     #[arg(long, value_enum, default_value_t)]
@@ -66,6 +75,10 @@ pub struct Args {
 #[derive(clap::Args)]
 #[command(next_help_heading = "Test login (none with open registration)")]
 struct LoginFlags {
+    /// Use no login, because the account is already registered with --key-file, as after `kindred setup`.
+    #[arg(long, env = "KINDRED_PROBE_REGISTERED")]
+    #[arg(conflicts_with_all = ["login_file", "login_command", "oauth_token_url"])]
+    registered: bool,
     /// File with the test user's JWT from your identity provider. It is read for each round.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["login_command", "oauth_token_url"])]
     login_file: Option<PathBuf>,
@@ -122,6 +135,9 @@ impl Args {
 
 impl LoginFlags {
     fn login(&self) -> anyhow::Result<Login> {
+        if self.registered {
+            return Ok(Login::Registered);
+        }
         if let Some(path) = &self.login_file {
             return Ok(Login::File(path.clone()));
         }
@@ -162,7 +178,7 @@ fn parse_origin(text: &str) -> anyhow::Result<HeaderValue> {
     Ok(url.as_str().trim_end_matches('/').parse()?)
 }
 
-fn read_seed(path: &Path) -> anyhow::Result<[u8; 32]> {
+pub(super) fn read_seed(path: &Path) -> anyhow::Result<[u8; 32]> {
     let advice = "create the file once, with `openssl rand -hex 32`";
     let text = text_file::read(path).map_err(|error| anyhow::anyhow!("cannot read it: {error}; {advice}"))?;
     // Copies that differ only in line breaks or indentation must give the same key.

@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep};
 
 use super::flags::Config;
 use super::limits::ROUND_SECONDS_MAX;
+use super::login::Login;
 use super::problem::{CHECK_CLUSTER, Problem};
 use super::transport::{Credential, Transport};
 
@@ -47,18 +48,13 @@ impl<'a> Journey<'a> {
         let app = transport.client()?;
         let (cluster, _) = app.cluster().await?;
         let device = Device::new(&config.phone_seed, cluster);
-        let owner = transport.with(login).client()?;
-        let phone = match owner.register(&device, &config.account, &device_info(), "", request_id(&config.env)).await {
-            Ok((phone, _)) => phone,
-            Err(error) if error.reason() == Some(Reason::AccountExists) && !has_detail(&error, "deleted") => {
-                find_session(&app, &device, config).await?
-            }
-            Err(error) => {
-                if has_detail(&error, "credential") {
-                    config.login.forget();
-                }
-                return Err(error.into());
-            }
+        let phone = match config.login {
+            Login::Registered => None,
+            _ => register(&transport.with(login).client()?, &device, config).await?,
+        };
+        let phone = match phone {
+            Some(phone) => phone,
+            None => find_session(&app, &device, config).await?,
         };
         let browser = transport.in_page(&config.origin).client()?;
         Ok(Self { config, phone, transport, app, browser })
@@ -187,6 +183,20 @@ impl<'a> Journey<'a> {
     }
 }
 
+/// Returns `None` if the account exists.
+async fn register(owner: &Client, device: &Device, config: &Config) -> Result<Option<LinkedDevice>, Problem> {
+    match owner.register(device, &config.account, &device_info(), "", request_id(&config.env)).await {
+        Ok((phone, _)) => Ok(Some(phone)),
+        Err(error) if error.reason() == Some(Reason::AccountExists) && !has_detail(&error, "deleted") => Ok(None),
+        Err(error) => {
+            if has_detail(&error, "credential") {
+                config.login.forget();
+            }
+            Err(error.into())
+        }
+    }
+}
+
 /// For a key that has started no recovery, CompleteRecovery only reads: it returns the session if it is the primary's.
 async fn find_session(client: &Client, device: &Device, config: &Config) -> Result<LinkedDevice, Problem> {
     match client.complete_recovery(device, &config.account, request_id(&config.env)).await? {
@@ -203,7 +213,7 @@ fn has_detail(error: &Error, key: &str) -> bool {
     error.status().is_some_and(|status| metadata(status).contains_key(key))
 }
 
-fn device_info() -> model::Device {
+pub(super) fn device_info() -> model::Device {
     model::Device {
         platform: PROBE_PLATFORM.to_owned(),
         app_version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -6,7 +6,7 @@ use std::time::Duration;
 pub const ROUND_SECONDS_MAX: u64 = 60;
 /// Longest settable interval between rounds.
 pub const INTERVAL_SECONDS_MAX: u64 = 300;
-/// Interval between the first failed round and the next, unless the usual interval is shorter.
+/// Interval after a failed round, for each failure in a row, up to the usual interval.
 pub const CONFIRMATION_INTERVAL: Duration = Duration::from_secs(15);
 /// Time in which a failed or interrupted round tries to unlink its companion.
 pub const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);

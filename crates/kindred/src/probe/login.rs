@@ -33,6 +33,8 @@ const OAUTH_ERRORS: [&str; 8] = [
 
 pub(super) enum Login {
     None,
+    /// The account exists, so the probe does not register.
+    Registered,
     File(PathBuf),
     Command(String),
     OAuth(Box<OAuthClient>),
@@ -41,7 +43,7 @@ pub(super) enum Login {
 impl Login {
     pub(super) async fn jwt(&self, http: &reqwest::Client) -> Result<Option<String>, Problem> {
         let jwt = match self {
-            Self::None => return Ok(None),
+            Self::None | Self::Registered => return Ok(None),
             Self::File(path) => parse_jwt(&read("--login-file", path)?, "--login-file"),
             Self::Command(command) => parse_jwt(&run(command).await?, "the output of --login-command"),
             Self::OAuth(client) => client.jwt(http).await,

@@ -13,19 +13,26 @@ mod report;
 mod round;
 mod transport;
 
+use std::path::Path;
 use std::time::Duration;
 
+use anyhow::Context as _;
+use kindred_cli::connect::RpcContext as _;
 use kindred_cli::output::Exit;
 use kindred_cli::process::signals::{self, Hangup};
 use kindred_cli::process::{task_panicked, watch_parent};
+use kindred_client::{Client, Device, request_id};
+use kindred_core::id::AccountId;
 use kindred_node::readiness::Answer;
 use kindred_wire::net::{Net as _, Tcp};
+use kindred_wire::reason::Reason;
 use kindred_wire::tasks::CriticalTasks;
 use tokio::time::{Instant, sleep_until};
 
 pub use self::flags::Args;
 use self::flags::Config;
 use self::round::Round;
+pub use self::transport::{http_client, read_body};
 use crate::{probes, telemetry};
 
 pub async fn run(args: Args) -> anyhow::Result<()> {
@@ -51,6 +58,18 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     }
 }
 
+/// Registers the default account for `--registered`, directly at a node, which asks for no login.
+pub async fn register(node: &Client, key_file: &Path) -> anyhow::Result<()> {
+    let (cluster, _) = node.cluster().await.rpc_context("get cluster info")?;
+    let device = Device::new(&flags::read_seed(key_file)?, cluster);
+    let account = AccountId::new(flags::ACCOUNT_DEFAULT.as_bytes()).context("the probe's account id")?;
+    let request = request_id(&kindred_client::env::real());
+    match node.register(&device, &account, &journey::device_info(), "", request).await {
+        Err(error) if error.reason() == Some(Reason::AccountExists) => Ok(()),
+        result => result.map(drop).rpc_context("register the probe's account"),
+    }
+}
+
 async fn run_once(args: &Args, config: &Config) -> anyhow::Result<()> {
     let mut round = Round::new(config);
     let report = signals::unless_interrupted(round.run()).await;
@@ -71,8 +90,11 @@ async fn run_continuously(args: &Args, config: &Config, interval: Duration) -> a
             args.output.print(&report, report.line())?;
         }
         round.clean_up().await;
-        // The alert waits for a second failure.
-        let wait = if failures == 1 { interval.min(limits::CONFIRMATION_INTERVAL) } else { interval };
+        // The alert waits for a second failure, and ends only with a round that passes.
+        let wait = match failures {
+            0 => interval,
+            _ => interval.min(limits::CONFIRMATION_INTERVAL.saturating_mul(failures)),
+        };
         tokio::select! {
             biased;
             () = signals::interrupted() => return Ok(()),

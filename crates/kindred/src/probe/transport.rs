@@ -43,7 +43,7 @@ const RETRY_POLICY: RetryPolicy = RetryPolicy {
 };
 
 /// Each round has its own client, so that it resolves names and checks certificates as a new visitor does.
-pub(super) fn http_client(ca_file: Option<&Path>) -> anyhow::Result<reqwest::Client> {
+pub fn http_client(ca_file: Option<&Path>) -> anyhow::Result<reqwest::Client> {
     let mut roots = rustls::RootCertStore::empty();
     if let Some(path) = ca_file {
         let pem = text_file::read_lossy(path).with_context(|| format!("--ca-file: cannot read {}", path.display()))?;
@@ -59,7 +59,7 @@ pub(super) fn http_client(ca_file: Option<&Path>) -> anyhow::Result<reqwest::Cli
 }
 
 /// The body, or nothing if it is cut off or too large.
-pub(super) async fn read_body(mut response: Response) -> Bytes {
+pub async fn read_body(mut response: Response) -> Bytes {
     let mut body = Vec::new();
     loop {
         match response.chunk().await {

@@ -6,7 +6,8 @@ use kindred_references::commands::{sections, visible};
 
 use super::{check, doc_comment, read, summary, table};
 
-const PAGES: [(&str, &[&str]); 3] = [
+const PAGES: [(&str, &[&str]); 4] = [
+    ("setup", &["setup", "agent"]),
     ("servers", &["serve", "dev", "gateway", "edge", "recover", "keys", "certificates", "config", "completion"]),
     ("devices", &["phone", "companion", "token", "probe"]),
     ("ctl", &["ctl"]),

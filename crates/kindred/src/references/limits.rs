@@ -104,6 +104,10 @@ fn page_is_current() {
         ROUND_SECONDS_MAX, INTERVAL_SECONDS_MAX, CONFIRMATION_INTERVAL.as_millis(), CLEANUP_TIMEOUT.as_millis(),
         LOGIN_REUSE_SECONDS_MAX, LOGIN_BYTES_MAX, RESPONSE_BYTES_MAX,
     };
+    let setup = limits! { crate::deployment::limits, "crates/kindred/src/deployment/limits.rs":
+        INVITATION_SECONDS_MAX, INVITATIONS_MAX, JOIN_CONNECTIONS_MAX, JOIN_MESSAGE_BYTES_MAX, JOIN_TIMEOUT.as_millis(),
+        START_TIMEOUT.as_millis(), TASK_TIMEOUT.as_millis(), CERTIFICATE_SECONDS_MIN, CERTIFICATE_SECONDS_MAX,
+    };
     let sections = [
         ("Requests", requests),
         ("Pairing", pairing),
@@ -117,6 +121,7 @@ fn page_is_current() {
         ("Pairing health", health),
         ("Gateway health", gateways),
         ("Probe", probe),
+        ("Setup", setup),
     ];
     check("limits.md", &[sections.map(section).concat()]);
 }

@@ -4,7 +4,7 @@ use super::{check, table};
 use crate::telemetry::{self, Row};
 
 /// The metric tables, under the heading of the programs that export them.
-const SECTIONS: [(&str, &[&[Row]]); 5] = [
+const SECTIONS: [(&str, &[&[Row]]); 6] = [
     (
         "Node",
         &[
@@ -18,6 +18,7 @@ const SECTIONS: [(&str, &[&[Row]]); 5] = [
     ("Sidecar", &[crate::sidecar::metrics::ALL]),
     ("Public gateway", &[kindred_gateway::metrics::ALL]),
     ("Probe", &[crate::probe::metrics::ALL]),
+    ("Agent", &[crate::agent::status::METRICS]),
     ("All servers", &[kindred_wire::metrics::ALL, telemetry::ALL]),
 ];
 
@@ -43,7 +44,16 @@ fn names_follow_the_convention() {
             words[..2],
             [
                 "kindred",
-                "process" | "wire" | "replica" | "frontend" | "node" | "backend" | "edge" | "gateway" | "probe"
+                "process"
+                    | "wire"
+                    | "replica"
+                    | "frontend"
+                    | "node"
+                    | "backend"
+                    | "edge"
+                    | "gateway"
+                    | "probe"
+                    | "agent"
             ]
         );
         let has_valid_suffix = (*kind == "counter") == name.ends_with("_total");

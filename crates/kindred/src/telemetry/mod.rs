@@ -26,7 +26,7 @@ pub const ALL: &[Row] = &[
     (
         BUILD_INFO,
         "gauge",
-        "component: node, gateway, sidecar, probe; version; commit",
+        "component: node, gateway, sidecar, probe, agent; version; commit",
         "Always 1; the labels describe the program",
     ),
     kindred_telemetry::SPANS,
@@ -45,6 +45,7 @@ pub enum Component {
     Gateway,
     Sidecar,
     Probe,
+    Agent,
 }
 
 impl Component {
@@ -54,6 +55,7 @@ impl Component {
             Self::Gateway => "gateway",
             Self::Sidecar => "sidecar",
             Self::Probe => "probe",
+            Self::Agent => "agent",
         }
     }
 }
@@ -96,7 +98,7 @@ fn start_tracing(component: Component, node: Option<&str>) -> anyhow::Result<()>
     kindred_telemetry::start(&traces, &resource)
 }
 
-fn describe(rows: &[Row]) {
+pub fn describe(rows: &[Row]) {
     for (name, kind, _, help) in rows {
         match *kind {
             "counter" => ::metrics::describe_counter!(*name, *help),

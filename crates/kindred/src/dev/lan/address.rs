@@ -33,9 +33,9 @@ const OFF_LINK_ADDRESS: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 1);
 
 /// One address of a running network interface.
 #[derive(Clone, Debug)]
-pub(super) struct InterfaceAddress {
+pub struct InterfaceAddress {
     pub(super) interface: String,
-    pub(super) ip: IpAddr,
+    pub ip: IpAddr,
     is_point_to_point: bool,
 }
 
@@ -62,7 +62,7 @@ impl fmt::Display for InterfaceAddress {
 }
 
 /// This machine's network configuration.
-pub(super) struct Host {
+pub struct Host {
     addresses: Vec<InterfaceAddress>,
     /// The source address of the default route.
     default_source: Option<IpAddr>,
@@ -70,7 +70,7 @@ pub(super) struct Host {
 
 impl Host {
     /// Asks the operating system. No packet is sent.
-    pub(super) fn inspect() -> std::io::Result<Self> {
+    pub fn inspect() -> std::io::Result<Self> {
         let running = if_addrs::get_if_addrs()?.into_iter().filter(|it| it.is_oper_up() && check(it.ip()).is_ok());
         let addresses =
             running.map(|it| InterfaceAddress { ip: it.ip(), is_point_to_point: it.is_p2p(), interface: it.name });
@@ -85,7 +85,7 @@ impl Host {
 
     /// Chooses a private IPv4 address of a physical network. Among several it prefers the one of the previous run, for
     /// which phones have stored their keys, and then the one with the default route.
-    pub(super) fn choose(&self, previous: Option<IpAddr>) -> Result<&InterfaceAddress, String> {
+    pub fn choose(&self, previous: Option<IpAddr>) -> Result<&InterfaceAddress, String> {
         let candidates: Vec<_> = self.addresses.iter().filter(|address| address.is_lan()).collect();
         let candidate = |ip: Option<IpAddr>| candidates.iter().copied().find(|address| Some(address.ip) == ip);
         let problem = match (candidate(previous).or_else(|| candidate(self.default_source)), &candidates[..]) {

@@ -1,7 +1,7 @@
 //! `kindred dev --lan`: a second listener of the public gateway, for a real phone. It uses HTTPS, because browsers
 //! offer WebCrypto and the camera only to secure pages. Nothing else of the cluster leaves loopback.
 
-mod address;
+pub(super) mod address;
 
 use std::io::IsTerminal as _;
 use std::net::{IpAddr, SocketAddr};

@@ -1,0 +1,102 @@
+//! Makes the machine a member of its cluster, and keeps its list of the other machines current.
+
+use anyhow::{Context as _, bail, ensure};
+use kindred_cli::connect::RpcContext as _;
+use kindred_client::Client;
+use kindred_core::limits::VOTERS_DEFAULT;
+use kindred_wire::caller::Role;
+use kindred_wire::pb::admin::v1::{Machine, NodeState};
+use tokio::time::sleep;
+
+use super::status::Task;
+use super::{Agent, TICK};
+use crate::deployment::bundle::PROBE_KEY;
+use crate::deployment::files::{self, Access};
+use crate::deployment::{PendingStep, Port, authority, cluster, program};
+
+pub(super) async fn follow(agent: &Agent) {
+    loop {
+        let has_passed = agent.status.record(Task::Machines, round(agent).await);
+        sleep(if has_passed { 2 * TICK } else { TICK }).await;
+    }
+}
+
+async fn round(agent: &Agent) -> anyhow::Result<()> {
+    let layout = &agent.layout;
+    let client = cluster::connect(layout, Role::Operator)?;
+    let step = files::read_json(&layout.pending_step())?;
+    match step {
+        Some(PendingStep::Restore) => bail!("the restore was interrupted; run `kindred setup restore` again"),
+        Some(PendingStep::Form) => {
+            program::run(&mut program::ctl(layout, &["init", "--timeout", "30s"])?).await?;
+            // From here on, a lost data directory must not lead to a second cluster.
+            files::write_json(&layout.pending_step(), &PendingStep::TakeOver, Access::PRIVATE)?;
+            take_over(agent, &client).await?;
+        }
+        Some(PendingStep::TakeOver) => take_over(agent, &client).await?,
+        Some(PendingStep::Join) | None => {}
+    }
+    let machines = refresh(agent, &client).await?;
+    if step == Some(PendingStep::Join) {
+        finish_join(agent, &client, &machines).await?;
+    }
+    files::remove(&layout.pending_step())
+}
+
+/// Saves the cluster's list of machines, and returns it.
+pub(super) async fn refresh(agent: &Agent, client: &Client) -> anyhow::Result<Vec<Machine>> {
+    let _in_order = agent.machine_list.lock().await;
+    let own = &agent.deployment.machine;
+    let certificate = authority::own_certificate(&agent.layout)?;
+    let machines = client.machines().await.rpc_context("list the machines")?;
+    let listed = machines.iter().find(|machine| machine.certificate == certificate).context(
+        "the cluster has removed this machine; to return, get an invitation and run `kindred setup join --reset`",
+    )?;
+    cluster::save_machines(&agent.layout, own, &machines)?;
+    let address = own.advertised(Port::Client).to_string();
+    if listed.address != address {
+        client.admit_machine(&own.name, &certificate, &address).await.rpc_context("announce the new address")?;
+    }
+    Ok(machines)
+}
+
+/// A backup lists the machines of its time. None may be trusted again, because one may have been stolen since.
+async fn take_over(Agent { layout, deployment, .. }: &Agent, client: &Client) -> anyhow::Result<()> {
+    let certificate = authority::own_certificate(layout)?;
+    for former in client.machines().await.rpc_context("list the machines")? {
+        if former.certificate != certificate {
+            client.remove_machine(&former.name, &former.certificate).await.rpc_context("remove a lost machine")?;
+        }
+    }
+    let address = deployment.machine.advertised(Port::Client).to_string();
+    client.admit_machine(&deployment.machine.name, &certificate, &address).await.rpc_context("admit this machine")?;
+    for region in client.topology().await.rpc_context("list the regions")?.regions {
+        if region.is_confined {
+            tracing::warn!(region = region.region, "the region is no longer confined, because one machine holds all");
+            client.set_replica_policy(&region.region, region.learners, false).await.rpc_context("free a region")?;
+        }
+        client.set_region_policy(&region.region, region.survives(), 1).await.rpc_context("choose one voter")?;
+    }
+    cluster::decommission_removed(client).await?;
+    crate::probe::register(&cluster::connect(layout, Role::Gateway)?, &layout.config(PROBE_KEY)).await
+}
+
+/// Two voters would tolerate no more than one does, so the voters rise only with the third machine.
+async fn finish_join(agent: &Agent, client: &Client, machines: &[Machine]) -> anyhow::Result<()> {
+    let own = &agent.deployment.machine;
+    let topology = client.topology().await.rpc_context("list the nodes")?;
+    let active = topology.nodes.iter().filter(|node| node.state() == NodeState::Active);
+    let active: Vec<_> = active.filter(|node| machines.iter().any(|machine| machine.name == node.name)).collect();
+    ensure!(
+        active.iter().any(|node| node.name == own.name && node.is_heard),
+        "this machine's node has not joined yet; if that lasts, check that the others can reach {}",
+        own.advertised(Port::Peer)
+    );
+    if active.len() >= usize::from(VOTERS_DEFAULT) {
+        for region in topology.regions.iter().filter(|region| region.voters == 1) {
+            let raised = client.set_region_policy(&region.region, region.survives(), VOTERS_DEFAULT.into()).await;
+            raised.rpc_context("choose three voters")?;
+        }
+    }
+    cluster::decommission_removed(client).await.map(drop)
+}

@@ -1,0 +1,265 @@
+//! The configuration files of the services, and the app's settings.
+
+use std::path::PathBuf;
+
+use kindred_wire::caller::Role;
+use serde_json::json;
+
+use super::generated::Generated;
+use super::owners::Owners;
+use super::service::Service;
+use crate::deployment::bundle::{self, Bundle, Reader};
+use crate::deployment::files::{self, Access};
+use crate::deployment::layout::Layout;
+use crate::deployment::{Deployment, Port, Proxy};
+
+/// Each round leaves a tombstone, which every later backup carries.
+const PROBE_INTERVAL: &str = "5m";
+const OIDC_CLIENT: &str = "app";
+
+type Variables = Vec<(&'static str, String)>;
+
+pub(super) fn write(
+    layout: &Layout,
+    deployment: &Deployment,
+    bundle: &Bundle,
+    owners: &Owners,
+    generated: &mut Generated,
+) -> anyhow::Result<()> {
+    let mut write = |name, overrides, text: String, access| {
+        let head = format!("# Written by `kindred setup`. Put your own settings in {overrides}.\n");
+        generated.write(&layout.config(name), &(head + &text), access)
+    };
+    // A webhook's URL may hold a token.
+    write("kindred.toml", bundle::NODE_OVERRIDES, node(layout, deployment), owners.access(Reader::Supervisor))?;
+    write("gateway.env", bundle::GATEWAY_OVERRIDES, environment(&gateway(layout, deployment)), Access::PUBLIC)?;
+    write("probe.env", bundle::PROBE_OVERRIDES, environment(&probe(layout, deployment)), Access::PUBLIC)?;
+    write("Caddyfile", "the file that imports this one", caddy(deployment), Access::PUBLIC)?;
+    if Service::of(deployment).contains(&Service::Oidc) {
+        let text = oidc(layout, deployment) + bundle.file(bundle::OIDC_OVERRIDES)?;
+        write("kindred-oidc.toml", bundle::OIDC_OVERRIDES, text, owners.access(Reader::Oidc))?;
+        // The image's variables would override the file, and open the port to the network.
+        let variables = vec![
+            ("KINDRED_OIDC_LISTEN", deployment.machine.listen(Port::Oidc).to_string()),
+            ("KINDRED_OIDC_DATA_DIR", show(layout.oidc_dir())),
+        ];
+        write("oidc.env", bundle::OIDC_VARIABLES, environment(&variables), Access::PUBLIC)?;
+    }
+    let app = environment(&app_variables(layout, deployment, bundle)?);
+    files::write(&layout.config("app.env"), &app, Access::PRIVATE).map(drop)
+}
+
+/// JSON strings and their arrays are also TOML.
+fn node(layout: &Layout, Deployment { shared, machine, .. }: &Deployment) -> String {
+    let address = machine.advertised(Port::Peer).to_string();
+    let peers = machine.peers.iter().chain(machine.peers.is_empty().then_some((&machine.name, &address)));
+    let peers: Vec<_> = peers.map(|(name, address)| format!("{} = {}", json!(name), json!(address))).collect();
+    let tls = layout.tls(Role::Node);
+    let mut text = format!(
+        r#"
+[node]
+name = {name}
+region = {region}
+zone = {zone}
+address = "{address}"
+data_dir = {data_dir}
+
+[listen]
+gateway = "{client}"
+node = "{peer}"
+operations = "{operations}"
+backend = "{backend}"
+# The agent lists the private address here once there are other machines.
+hosts_file = {hosts}
+
+[cluster]
+regions = {regions}
+peers = {{ {peers} }}
+key_encryption_key = {region_keys}
+# The agent forms the cluster once. A node that loses its data must not form another.
+bootstrap = "manual"
+
+[tls]
+mode = "mutual"
+certificate = {identity}
+key = {identity}
+trust = {trust}
+reload_interval = "1s"
+
+# The timings for several regions, so that adding one needs no restart.
+[raft]
+heartbeat = "100ms"
+election_min = "500ms"
+election_max = "1s"
+
+[backend]
+keys = {backend_keys}
+"#,
+        name = json!(machine.name),
+        region = json!(machine.region),
+        zone = json!(machine.zone),
+        data_dir = json!(layout.node_dir()),
+        client = machine.listen(Port::Client),
+        peer = machine.listen(Port::Peer),
+        operations = machine.listen(Port::NodeMetrics),
+        backend = machine.listen(Port::Backend),
+        hosts = json!(layout.hosts()),
+        regions = json!(shared.regions),
+        peers = peers.join(", "),
+        region_keys = json!(layout.config(bundle::REGION_KEYS)),
+        identity = json!(tls.certificate),
+        trust = json!(tls.trust),
+        backend_keys = json!(layout.config(bundle::BACKEND_KEYS)),
+    );
+    if let Some(url) = &shared.webhook {
+        let secret = layout.config(bundle::WEBHOOK_SECRET);
+        text += &format!("\n[webhooks.app]\nurl = {}\nsecret = {}\n", json!(url), json!(secret));
+    }
+    text
+}
+
+fn gateway(layout: &Layout, deployment @ Deployment { shared, machine, .. }: &Deployment) -> Variables {
+    let tls = layout.tls(Role::Gateway);
+    vec![
+        ("KINDRED_ADDRESS", machine.local(Port::Client).to_string()),
+        ("KINDRED_GATEWAY_ADDRESS_FILE", show(layout.addresses())),
+        ("KINDRED_CERT", show(tls.certificate)),
+        ("KINDRED_KEY", show(tls.key)),
+        ("KINDRED_CACERT", show(tls.trust)),
+        ("KINDRED_GATEWAY_NAME", machine.name.clone()),
+        ("KINDRED_GATEWAY_HOME_REGION", machine.region.clone()),
+        ("KINDRED_GATEWAY_LISTEN", machine.listen(Port::Gateway).to_string()),
+        ("KINDRED_GATEWAY_LISTEN_OPERATIONS", machine.listen(Port::GatewayMetrics).to_string()),
+        ("KINDRED_GATEWAY_PUBLIC_URL", shared.url()),
+        ("KINDRED_GATEWAY_TRUSTED_PROXY", trusted_proxies(deployment).join(",")),
+        ("KINDRED_GATEWAY_ALLOW_ORIGIN", origins(deployment).join(",")),
+        ("KINDRED_GATEWAY_JWT_ISSUER", shared.issuer.clone()),
+        ("KINDRED_GATEWAY_JWT_AUDIENCE", shared.audience.clone()),
+        ("KINDRED_GATEWAY_JWKS", shared.jwks.clone()),
+        ("KINDRED_GATEWAY_ACCOUNT_CLAIM", shared.account_claim.clone()),
+        ("KINDRED_GATEWAY_REQUIRE_DPOP", "true".to_owned()),
+        ("KINDRED_GATEWAY_DPOP_NONCE_KEY", show(layout.config(bundle::DPOP_NONCE_KEY))),
+        ("KINDRED_GATEWAY_STATE_FILE", show(layout.gateway_dir().join("state"))),
+        ("KINDRED_GATEWAY_STATUS_PAGE", "true".to_owned()),
+    ]
+}
+
+fn probe(layout: &Layout, deployment: &Deployment) -> Variables {
+    let origin = origins(deployment).into_iter().find(|origin| !origin.contains('*'));
+    vec![
+        ("KINDRED_PROBE_URL", deployment.shared.url()),
+        ("KINDRED_PROBE_ORIGIN", origin.unwrap_or_default()),
+        ("KINDRED_PROBE_KEY_FILE", show(layout.config(bundle::PROBE_KEY))),
+        ("KINDRED_PROBE_REGISTERED", "true".to_owned()),
+        ("KINDRED_PROBE_INTERVAL", PROBE_INTERVAL.to_owned()),
+        ("KINDRED_PROBE_LISTEN_OPERATIONS", deployment.machine.listen(Port::ProbeMetrics).to_string()),
+    ]
+}
+
+fn oidc(layout: &Layout, deployment @ Deployment { shared, machine, .. }: &Deployment) -> String {
+    let app = shared.oidc_redirect_uris.first().and_then(|uri| reqwest::Url::parse(uri).ok());
+    format!(
+        r#"issuer = {issuer}
+listen = "{listen}"
+data_dir = {data_dir}
+trusted_proxies = {proxies}
+
+[kindred]
+gateway_url = {gateway}
+backend_url = ["https://{backend}"]
+backend_key = {{ file = {backend_key} }}
+ca_file = {ca}
+
+[[clients]]
+client_id = "{OIDC_CLIENT}"
+client_name = {name}
+client_secret = {{ file = {secret} }}
+redirect_uris = {redirects}
+"#,
+        issuer = json!(oidc_issuer(deployment)),
+        listen = machine.listen(Port::Oidc),
+        data_dir = json!(layout.oidc_dir()),
+        proxies = json!(trusted_proxies(deployment)),
+        gateway = json!(shared.url()),
+        backend = machine.local(Port::Backend),
+        backend_key = json!(layout.config(bundle::OIDC_BACKEND_KEY)),
+        ca = json!(layout.config(bundle::CA_CERTIFICATE)),
+        name = json!(format!("{:.64}", app.as_ref().and_then(|url| url.host_str()).unwrap_or(OIDC_CLIENT))),
+        secret = json!(layout.config(bundle::OIDC_CLIENT_SECRET)),
+        redirects = json!(shared.oidc_redirect_uris),
+    )
+}
+
+/// Caddy passes streams on at once. With `flush_interval -1`, it would keep the watch of a device that has gone.
+fn caddy(deployment @ Deployment { shared, machine, .. }: &Deployment) -> String {
+    if shared.proxy == Proxy::Own {
+        // Caddy may still import the file, and refuses an empty one.
+        return "(kindred-unused) {\n}\n".to_owned();
+    }
+    let proxies = match shared.trusted_proxies.join(" ") {
+        none if none.is_empty() => none,
+        networks => format!("\t\ttrusted_proxies {networks}\n"),
+    };
+    let site = |domain: &str, upstream: String| {
+        format!("https://{domain} {{\n\treverse_proxy {upstream} {{\n\t\tlb_try_duration 15s\n{proxies}\t}}\n}}\n")
+    };
+    let mut text = site(&shared.domain, format!("h2c://{}", machine.local(Port::Gateway)));
+    if let Some(domain) = shared.oidc_domain.as_ref().filter(|_| Service::of(deployment).contains(&Service::Oidc)) {
+        text = format!("{text}\n{}", site(domain, machine.local(Port::Oidc).to_string()));
+    }
+    text
+}
+
+pub fn app_variables(layout: &Layout, deployment: &Deployment, bundle: &Bundle) -> anyhow::Result<Variables> {
+    // The last word of the first line, which is the key in a line of `NAME KEY`.
+    let secret = |name| {
+        let mut lines = bundle.file(name)?.lines().filter(|line| !line.trim_start().starts_with('#'));
+        anyhow::Ok(lines.find_map(|line| line.split_whitespace().next_back()).unwrap_or_default().to_owned())
+    };
+    let machine = &deployment.machine;
+    let listen = machine.listen(Port::Backend);
+    let backend = if listen.ip().is_unspecified() { machine.advertised(Port::Backend) } else { listen };
+    let mut variables = vec![
+        ("KINDRED_URL", deployment.shared.url()),
+        ("KINDRED_BACKEND_URL", format!("https://{backend}")),
+        ("KINDRED_BACKEND_CA", show(layout.config(bundle::CA_CERTIFICATE))),
+        ("KINDRED_BACKEND_KEY", secret(bundle::BACKEND_KEYS)?),
+        ("KINDRED_WEBHOOK_SECRET", secret(bundle::WEBHOOK_SECRET)?),
+    ];
+    if let Some(issuer) = oidc_issuer(deployment) {
+        variables.push(("OIDC_ISSUER", issuer));
+        variables.push(("OIDC_CLIENT_ID", OIDC_CLIENT.to_owned()));
+        variables.push(("OIDC_CLIENT_SECRET", secret(bundle::OIDC_CLIENT_SECRET)?));
+    }
+    Ok(variables)
+}
+
+fn oidc_issuer(deployment: &Deployment) -> Option<String> {
+    deployment.shared.oidc_domain.as_ref().map(|domain| format!("https://{domain}"))
+}
+
+fn origins(deployment: &Deployment) -> Vec<String> {
+    let own = std::iter::once(deployment.shared.url()).chain(oidc_issuer(deployment));
+    deployment.shared.origins.iter().cloned().chain(own).collect()
+}
+
+fn trusted_proxies(Deployment { shared, machine, .. }: &Deployment) -> Vec<String> {
+    let caddy = Some(machine.local(Port::Gateway).ip()).filter(|ip| shared.proxy == Proxy::Caddy && !ip.is_loopback());
+    let local = ["127.0.0.1".to_owned(), "::1".to_owned()].into_iter().chain(caddy.map(|ip| ip.to_string()));
+    local.chain(shared.trusted_proxies.iter().cloned()).collect()
+}
+
+/// Quotes only where needed, because `docker run --env-file` would keep the quotes.
+fn environment(variables: &Variables) -> String {
+    let is_plain =
+        |value: &str| value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-+=/:.,[]".contains(&byte));
+    let line = |(name, value): &(&str, String)| match is_plain(value) {
+        true => format!("{name}={value}\n"),
+        false => format!("{name}='{value}'\n"),
+    };
+    variables.iter().map(line).collect()
+}
+
+fn show(path: PathBuf) -> String {
+    path.display().to_string()
+}

@@ -1,0 +1,201 @@
+//! Writes a machine's files from its settings and secrets, and starts its services.
+//!
+//! **Invariant:** no secret and no data is ever deleted or regenerated. A machine that gets a new identity moves them
+//! aside. deployment.json is written after them, so a machine that has it is complete, and one without it starts over.
+
+mod compose;
+pub(super) mod configuration;
+mod generated;
+pub(super) mod identity;
+mod owners;
+pub(super) mod preflight;
+mod service;
+mod systemd;
+
+use std::fs::File;
+
+use kindred_cli::output::{Exit, Output};
+use kindred_wire::caller::Role;
+
+use self::generated::Generated;
+use self::identity::NewIdentity;
+use self::owners::Owners;
+pub(super) use self::service::Service;
+use super::status::{Checker, PUBLIC_URL};
+use super::summary;
+use crate::deployment::bundle::{self, Bundle};
+use crate::deployment::files::{self, Access};
+use crate::deployment::layout::Layout;
+use crate::deployment::program::Backup;
+use crate::deployment::{
+    Deployment, FORMAT, MachineSettings, PendingStep, SharedSettings, Supervisor, authority, cluster, now_s,
+};
+
+pub(super) struct Installer<'a> {
+    layout: &'a Layout,
+    pub(super) existing: Option<Deployment>,
+    no_start: bool,
+    _lock: File,
+}
+
+/// A machine whose files are written.
+pub(super) struct Installed<'a> {
+    pub(super) layout: &'a Layout,
+    pub(super) deployment: Deployment,
+    pub(super) bundle: Bundle,
+    pub(super) restored: Option<Backup>,
+    pub(super) is_recovery_file_new: bool,
+    owners: Owners,
+    generated: Generated,
+    no_start: bool,
+}
+
+impl<'a> Installer<'a> {
+    pub(super) fn begin(layout: &'a Layout, no_start: bool) -> anyhow::Result<Self> {
+        let directory = layout.config_dir();
+        if !directory.exists() {
+            files::create_directory(&directory, Access::mode(0o755)).map_err(Exit::usage)?;
+        }
+        tempfile::tempfile_in(&directory).map_err(|error| Exit::usage(files::explain("write", &directory, error)))?;
+        let lock = File::open(&directory)?;
+        lock.try_lock().map_err(|_| Exit::unavailable("another `kindred setup` is running here; wait for it"))?;
+        Ok(Self { layout, existing: Deployment::find(layout)?, no_start, _lock: lock })
+    }
+
+    /// Fails if the machine has a deployment or a node, whether or not setup made it.
+    pub(super) fn require_unused(&self, advice: &str) -> anyhow::Result<()> {
+        let layout = self.layout;
+        let found = [layout.deployment(), layout.config("kindred.toml")].into_iter().find(|path| path.exists());
+        let has_data = !identity::current_entries(&layout.node_dir())?.is_empty();
+        match found.or(has_data.then(|| layout.node_dir())) {
+            Some(path) => Err(Exit::refused(format!("{} belongs to an existing node; {advice}", path.display()))),
+            None => Ok(()),
+        }
+    }
+
+    /// The machine's secrets. One that is missing is taken from the recovery file.
+    pub(super) fn stored_bundle(&self, settings: SharedSettings) -> anyhow::Result<Bundle> {
+        let recovery_file = self.layout.recovery_file();
+        for (name, reader) in bundle::FILES.into_iter().filter(|(name, _)| !self.layout.config(name).exists()) {
+            let path = self.layout.config(name);
+            if matches!(reader, bundle::Reader::Supervisor) {
+                files::write(&path, "", Access::PRIVATE)?;
+                continue;
+            }
+            let saved: Bundle = files::read_json(&recovery_file)?.ok_or_else(|| {
+                Exit::usage(format!("{} is missing; put your copy of {} back", path.display(), recovery_file.display()))
+            })?;
+            saved.check()?;
+            files::write(&path, saved.file(name)?, Access::PRIVATE)?;
+            eprintln!("kindred: warning: {} was missing, and is back from the recovery file", path.display());
+        }
+        let bundle = Bundle::collect(self.layout, settings)?;
+        bundle
+            .check_secrets()
+            .map_err(|error| Exit::usage(format!("{}/{error}", self.layout.config_dir().display())))?;
+        Ok(bundle)
+    }
+
+    pub(super) fn write(
+        &self,
+        bundle: Bundle,
+        machine: MachineSettings,
+        identity: Option<NewIdentity>,
+    ) -> anyhow::Result<Installed<'a>> {
+        let &Self { layout, no_start, .. } = self;
+        let deployment = Deployment { format: FORMAT, shared: bundle.settings.clone(), machine };
+        preflight::check(layout, &deployment, no_start)?;
+        preflight::check_ports(&deployment.machine, self.existing.as_ref().map(|existing| &existing.machine))?;
+        if identity.is_some() {
+            self.stop()?;
+            identity::move_aside(layout)?;
+        }
+        let owners = Owners::create(deployment.shared.supervisor)?;
+        owners.create_directories(layout, &deployment)?;
+        for (name, reader) in bundle::FILES {
+            files::write(&layout.config(name), bundle.file(name)?, owners.access(reader))?;
+            owners.access(reader).restore(&layout.config(name))?;
+        }
+        if let Some(identity) = identity {
+            identity.write(layout, &deployment.machine, &owners)?;
+        }
+        repair_agent_files(layout, &deployment)?;
+        files::write_json(&layout.deployment(), &deployment, owners.access(bundle::Reader::Supervisor))?;
+
+        let mut generated = Generated::load(layout)?;
+        configuration::write(layout, &deployment, &bundle, &owners, &mut generated)?;
+        match deployment.shared.supervisor {
+            Supervisor::Systemd => systemd::write(layout, &deployment, &mut generated)?,
+            Supervisor::Compose => compose::write(layout, &deployment, &owners, &mut generated)?,
+        }
+        Ok(Installed {
+            layout,
+            deployment,
+            bundle,
+            restored: None,
+            is_recovery_file_new: false,
+            owners,
+            generated,
+            no_start,
+        })
+    }
+
+    fn stop(&self) -> anyhow::Result<()> {
+        let Some(existing) = &self.existing else { return Ok(()) };
+        match existing.shared.supervisor {
+            _ if self.no_start => {}
+            Supervisor::Systemd => systemd::disable(&Service::ALL)?,
+            Supervisor::Compose => compose::run(self.layout, &["down"])?,
+        }
+        preflight::check_ports(&existing.machine, None).map_err(|_| Exit::refused("stop the services before --reset"))
+    }
+}
+
+/// Writes what the agent needs to reach its own node. It gets the rest from there.
+fn repair_agent_files(layout: &Layout, deployment: &Deployment) -> anyhow::Result<()> {
+    let others = cluster::addresses(layout).unwrap_or_default().into_iter().skip(1);
+    cluster::save_addresses(layout, &deployment.machine, others)?;
+    let trust = layout.tls(Role::Node).trust;
+    if !trust.exists() {
+        files::write(&trust, &files::read(&layout.machine_certificate())?, Access::PUBLIC)?;
+    }
+    if Role::ALL.iter().any(|role| !layout.tls(*role).certificate.exists()) {
+        authority::renew(layout, deployment, now_s())?;
+    }
+    Ok(())
+}
+
+impl Installed<'_> {
+    /// Starts the services, restarts those whose files have changed, waits for them, and prints the summary.
+    pub(super) async fn start(mut self, output: Output) -> anyhow::Result<()> {
+        let layout = self.layout;
+        if files::read_json(&layout.pending_step())? == Some(PendingStep::TakeOver) {
+            self.owners.give_to_node(&layout.node_dir())?;
+        }
+        self.owners.prepare_backups(layout, &self.deployment);
+        // Settings with which no node starts would also fail a restore.
+        preflight::check_node(layout).await?;
+        let previous = files::read_optional(&layout.recovery_file())?;
+        self.is_recovery_file_new = files::write_json(&layout.recovery_file(), &self.bundle, Access::PRIVATE)?;
+        if let Some(previous) = previous.filter(|_| self.is_recovery_file_new) {
+            files::write(&layout.config("recovery.previous.json"), &previous, Access::PRIVATE)?;
+        }
+        if self.no_start {
+            return summary::print(&self, None, output);
+        }
+        eprintln!("Starting the services.");
+        match self.deployment.shared.supervisor {
+            Supervisor::Systemd => systemd::start(layout, &self.deployment, &mut self.generated)?,
+            Supervisor::Compose => compose::run(layout, &["up", "--detach", "--remove-orphans"])?,
+        }
+        let checks = Checker { layout, deployment: &self.deployment }.all(true).await;
+        summary::print(&self, Some(&checks), output)?;
+        match checks.iter().find(|check| !check.ok && check.name != PUBLIC_URL) {
+            Some(failed) => Err(Exit::failed(format!(
+                "the machine is set up, but the check `{}` fails; `kindred setup status` repeats it",
+                failed.name
+            ))),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! Runs the services with the units in deploy/systemd, behind the distribution's Caddy.
+
+use std::fs::File;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+
+use super::generated::{Generated, digest};
+use super::service::{Service, run};
+use crate::agent::status::{Status, Task};
+use crate::deployment::files::{self, Access};
+use crate::deployment::layout::Layout;
+use crate::deployment::{Deployment, Proxy};
+
+const LOCAL_UNITS: &str = "/etc/systemd/system";
+const PACKAGED_UNITS: &str = "/lib/systemd/system";
+const PACKAGED_PROGRAM: &str = "/usr/bin/kindred";
+const CADDY: &str = "caddy.service";
+const CADDYFILE: &str = "/etc/caddy/Caddyfile";
+
+macro_rules! shipped {
+    ($name:literal) => {
+        include_str!(concat!("../../../../../deploy/systemd/", $name))
+    };
+}
+
+fn unit_text(service: Service) -> &'static str {
+    match service {
+        Service::Agent => shipped!("kindred-agent.service"),
+        Service::Node => shipped!("kindred.service"),
+        Service::Gateway => shipped!("kindred-gateway.service"),
+        Service::Oidc => shipped!("kindred-oidc.service"),
+        Service::Probe => shipped!("kindred-probe.service"),
+    }
+}
+
+fn local_unit(service: Service) -> PathBuf {
+    Path::new(LOCAL_UNITS).join(service.unit())
+}
+
+pub(super) fn create_users() -> anyhow::Result<()> {
+    let lines = shipped!("kindred.sysusers").lines().filter(|line| !line.starts_with('#'));
+    run("systemd-sysusers", &std::iter::once("--inline").chain(lines).collect::<Vec<_>>()).map(drop)
+}
+
+/// Writes the units, unless the package has installed them.
+pub(super) fn write(layout: &Layout, deployment: &Deployment, generated: &mut Generated) -> anyhow::Result<()> {
+    let program = format!("ExecStart=\"{}\"", std::env::current_exe()?.display());
+    for service in Service::ALL {
+        let path = local_unit(service);
+        if !Path::new(PACKAGED_UNITS).join(service.unit()).exists() {
+            let text = unit_text(service).replace(&format!("ExecStart={PACKAGED_PROGRAM}"), &program);
+            generated.write(&path, &text, Access::PUBLIC)?;
+        } else if generated.is_unedited(&path) {
+            files::remove(&path)?;
+        }
+    }
+    let mut text = "# Written by `kindred setup`.\n".to_owned();
+    if let Some(directory) = deployment.shared.backup_directory(layout) {
+        // Optional, because certificates must be renewed even if the directory is not mounted.
+        text += &format!("[Unit]\nAfter=remote-fs.target\n\n[Service]\nReadWritePaths=\"-{directory}\"\n");
+    }
+    let drop_ins = local_unit(Service::Agent).with_added_extension("d");
+    files::create_directory(&drop_ins, Access::mode(0o755))?;
+    generated.write(&drop_ins.join("backups.conf"), &text, Access::PUBLIC)
+}
+
+pub(super) fn start(layout: &Layout, deployment: &Deployment, generated: &mut Generated) -> anyhow::Result<()> {
+    let services = Service::of(deployment);
+    run("systemctl", &["daemon-reload"])?;
+    disable(&Service::ALL.into_iter().filter(|service| !services.contains(service)).collect::<Vec<_>>())?;
+    if Status::read(layout).is_ok_and(|status| matches!(status.outcome(Task::Backup), Some(Err(_)))) {
+        // The agent then tries again at once, and its sandbox gets a backup directory that was missing.
+        generated.started.remove(&Service::Agent.unit());
+    }
+    for service in services {
+        let inputs = [service.inputs(layout), vec![local_unit(service)]].concat();
+        start_unit(&service.unit(), &inputs, "restart", generated)?;
+    }
+    if deployment.shared.proxy == Proxy::Caddy {
+        start_caddy(layout.config("Caddyfile"), generated)?;
+    } else if generated.started.remove(CADDY).is_some() {
+        // The imported file has no sites any more, and Caddy may have been uninstalled.
+        _ = run("systemctl", &["try-reload-or-restart", CADDY]);
+    }
+    generated.save()
+}
+
+fn start_unit(unit: &str, inputs: &[PathBuf], on_change: &str, generated: &mut Generated) -> anyhow::Result<()> {
+    let digest = digest(inputs);
+    run("systemctl", &["enable", "--force", unit])?;
+    run("systemctl", &[if generated.started.get(unit) == Some(&digest) { "start" } else { on_change }, unit])?;
+    generated.started.insert(unit.to_owned(), digest);
+    generated.save()
+}
+
+pub(super) fn disable(services: &[Service]) -> anyhow::Result<()> {
+    services.iter().rev().try_for_each(|service| run("systemctl", &["disable", "--now", &service.unit()]).map(drop))
+}
+
+/// Adds one line to Caddy's own file, which keeps its other sites, its owner and its mode.
+fn start_caddy(sites: PathBuf, generated: &mut Generated) -> anyhow::Result<()> {
+    let path = Path::new(CADDYFILE);
+    let mut file = File::options().append(true).open(path).map_err(|error| files::explain("write", path, error))?;
+    let length = file.metadata()?.len();
+    let line = format!("import {}", sites.display());
+    if !files::read(path)?.lines().any(|existing| existing.trim() == line) {
+        writeln!(file, "\n{line}")?;
+    }
+    start_unit(CADDY, &[sites, path.to_owned()], "reload-or-restart", generated).or_else(|error| {
+        // The other sites must still start at the next boot.
+        file.set_len(length)?;
+        Err(error).context(
+            "Caddy cannot serve the domain, and `journalctl --unit caddy` says why; if it already has that site, or \
+             another server has port 443, pass --proxy own",
+        )
+    })
+}
