@@ -721,6 +721,27 @@ tests:
               runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredwebhookgap
       - {alertname: KindredWebhookGap, eval_time: 80m, exp_alerts: []}
 
+  # One failed sweep is no alert, although it is retried only after ten minutes.
+  - name: KindredAgentTaskFailing
+    interval: 1m
+    input_series:
+      - series: 'kindred_agent_job_failing{namespace="failing", instance="a", task="backup"}'
+        values: 0x4 1x20 0x5
+      - series: 'kindred_agent_job_failing{namespace="failing", instance="a", task="certificates"}'
+        values: 0x30
+      - series: 'kindred_agent_job_failing{namespace="healthy", instance="a", task="idle_sweep"}'
+        values: 0x9 1x11 0x8
+    alert_rule_test:
+      - {alertname: KindredAgentTaskFailing, eval_time: 19m, exp_alerts: []}
+      - alertname: KindredAgentTaskFailing
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: failing, instance: a, task: backup}
+            exp_annotations:
+              summary: A machine's agent keeps failing at a task, such as backups or the renewal of certificates.
+              runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredagenttaskfailing
+      - {alertname: KindredAgentTaskFailing, eval_time: 27m, exp_alerts: []}
+
   - name: KindredMixedVersions
     interval: 1m
     input_series:

@@ -28,6 +28,7 @@ from manifests import (
     render,
     run,
     secret_data,
+    upgrade,
 )
 
 NODES = ("kindred-0", "kindred-1", "kindred-2")
@@ -116,12 +117,12 @@ class Machine:
                 stack.enter_context(self.start("kindred", -1, pod))
             yield
 
-    def await_ready(self, workload: str, index: int) -> None:
+    def await_ready(self, workload: str, index: int, pod: str | None = None) -> None:
         container = containers(pod_spec(self.objects, workload))[index]
         probe = container["readinessProbe"]["httpGet"]
         [port] = [port["containerPort"] for port in container["ports"] if port["name"] == probe["port"]]
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        url = f"http://127.0.0.1:{self.ports[workload, port]}{probe['path']}"
+        url = f"http://127.0.0.1:{self.ports[pod or workload, port]}{probe['path']}"
         for _ in range(600):
             with contextlib.suppress(OSError), opener.open(url, timeout=10):
                 return
@@ -243,3 +244,33 @@ def test_a_cluster_forms_serves_and_is_restored(tmp_path: Path) -> None:
     lost_volume = Machine(tmp_path / "third", [*objects, key])
     result = json.loads(lost_volume.run("kindred", "--output=json", index=0, pod=NODES[0]))
     assert result["skipped"] == "already_restored"
+
+
+@pytest.mark.parametrize("keys", ["generated", "supplied"])
+def test_one_node_gains_a_region(keys: str, tmp_path: Path) -> None:
+    values: Object = {"replicas": 1, "tools": {"timeout": "100s"}}
+    first = render(values)
+    machine = Machine(tmp_path, first)
+    with machine.start("kindred", pod="kindred-0"):
+        machine.run("kindred-init-1")
+        assert "tolerates no failure" in machine.run("kindred-test")
+
+    values["regions"] = [{"name": "main", "prefix": "kindred", "replicas": 1}, {"name": "us", "replicas": 2}]
+    supplied = []
+    if keys == "supplied":
+        original = tmp_path / "kindred-0/etc/kindred/keys/keys"
+        run(program(), "keys", "add", "--regions=us", "--from", original, "--out", tmp_path / "keys")
+        supplied = [secret("own", {"keys": tmp_path / "keys"})]
+        values["keys"] = {"existingSecret": "own"}
+    upgraded = upgrade(installed(first), values)
+    second = render({**values, "region": "us", "replicas": 2}, release="us", live=installed(upgraded))
+    machine.objects = upgraded + second + supplied
+    with machine.start("kindred", pod="kindred-0"):
+        # `helm upgrade --wait` runs the hook only now.
+        machine.await_ready("kindred", 0, "kindred-0")
+        machine.run("kindred-add-region-1")
+        with machine.start("kindred-us", pod="kindred-us-0"), machine.start("kindred-us", pod="kindred-us-1"):
+            for pod in ("kindred-us-0", "kindred-us-1"):
+                machine.await_ready("kindred-us", 0, pod)
+            machine.run("kindred-add-region-1")
+            assert "kindred-us-1" in machine.run("kindred-test")

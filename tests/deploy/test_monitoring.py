@@ -1,12 +1,16 @@
 """The alert rules and the dashboard: they parse, behave, link to the runbook, and use metrics that exist."""
 
 import contextlib
+import functools
 import http.client
+import http.server
 import json
 import os
+import random
 import re
 import socket
 import subprocess
+import threading
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -30,6 +34,7 @@ TARGETS = [target for panel in PANELS for target in panel["targets"]]
 # Prometheus adds these to what a process exports.
 TARGET_LABELS = {"cluster", "namespace", "job", "instance", "pod"}
 WAIT_SECONDS = 120
+JWKS = {"keys": [{"kty": "OKP", "crv": "Ed25519", "kid": "a", "x": "11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}]}
 
 Series = tuple[str, dict[str, str]]
 
@@ -105,16 +110,74 @@ def free_addresses(count: int) -> list[str]:
         return [f"127.0.0.1:{listener.getsockname()[1]}" for listener in listeners]
 
 
-class Deployment:
-    """Two nodes, two public gateways and a sidecar, with mutual TLS on loopback."""
+def free_port_range(count: int) -> int:
+    """The first of `count` consecutive ports, below those that the kernel hands out."""
+    for first in random.sample(range(2_000, 7_000), 100):
+        with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
+            for port in range(first, first + count):
+                stack.enter_context(socket.create_server(("127.0.0.1", port)))
+            return first
+    pytest.fail(f"found no {count} consecutive free ports")
 
+
+class Processes:
     def __init__(self, directory: Path, stack: contextlib.ExitStack) -> None:
         self.directory, self.stack = directory, stack
         self.program = os.environ.get("KINDRED_BIN") or pytest.fail("set KINDRED_BIN, or run `make test-deploy`")
+        self.env = {name: value for name, value in os.environ.items() if not name.startswith(("KINDRED_", "OTEL_"))}
+        self.operations: list[str] = []
+
+    def run(self, arguments: str) -> str:
+        command = [self.program, *arguments.split()]
+        return subprocess.check_output(command, cwd=self.directory, env=self.env, text=True, timeout=WAIT_SECONDS)
+
+    def start(self, arguments: str) -> subprocess.Popen[bytes]:
+        command = [self.program, *arguments.split()]
+        process = subprocess.Popen(command, cwd=self.directory, env=self.env, stdout=subprocess.PIPE)
+        self.stack.enter_context(process)
+        self.stack.callback(process.kill)
+        return process
+
+    def metrics(self) -> str:
+        return "".join(get(address, "/metrics")[1] for address in self.operations)
+
+    def scrape(self) -> list[Series]:
+        samples = re.findall(r"^(\w+)(?:\{(.*)\})? \S+$", self.metrics(), re.MULTILINE)
+        return [(name, dict(re.findall(r'(\w+)="([^"]*)"', labels))) for name, labels in samples]
+
+
+class OneMachine(Processes):
+    """The node and the agent of `kindred setup`."""
+
+    def __init__(self, directory: Path, stack: contextlib.ExitStack) -> None:
+        super().__init__(directory, stack)
+        port = free_port_range(8)
+        self.operations = [f"127.0.0.1:{port + offset}" for offset in (2, 7)]
+        self.env["KINDRED_ROOT"] = str(directory / "root")
+        (directory / "root").mkdir()
+        (directory / "issuer").mkdir()
+        (directory / "issuer/jwks").write_text(json.dumps(JWKS))
+        files = functools.partial(http.server.SimpleHTTPRequestHandler, directory=directory / "issuer")
+        server = stack.enter_context(http.server.HTTPServer(("127.0.0.1", 0), files))
+        threading.Thread(target=server.serve_forever).start()
+        stack.callback(server.shutdown)
+        issuer = f"http://127.0.0.1:{server.server_port}"
+        self.run(
+            f"setup --domain link.invalid --issuer {issuer} --jwks {issuer}/jwks --name a --private-address 127.0.0.1 "
+            f"--port {port} --supervisor compose --proxy own --no-start"
+        )
+        self.start("serve --config root/etc/kindred/kindred.toml")
+        self.start("agent")
+
+
+class Deployment(Processes):
+    """Two nodes, two public gateways and a sidecar, with mutual TLS on loopback."""
+
+    def __init__(self, directory: Path, stack: contextlib.ExitStack) -> None:
+        super().__init__(directory, stack)
         a, b, peer_a, peer_b, self.public, self.checks, self.probe, webhook, secured, *rest = free_addresses(14)
         self.operations = rest
         (directory / "secret").write_text("whsec_" + "A" * 32)
-        self.env = {name: value for name, value in os.environ.items() if not name.startswith(("KINDRED_", "OTEL_"))}
         self.run("keys new --regions eu --out keys")
         self.run("certificates --nodes a,b --out tls")
         for name, gateway, peer, operations in zip("ab", (a, b), (peer_a, peer_b), self.operations[:2], strict=True):
@@ -138,8 +201,7 @@ class Deployment:
         self.start(f"gateway --open-registration --listen {self.public} --listen-operations {self.operations[2]}")
         self.start(f"edge --listen {self.checks} --listen-operations {self.operations[3]}")
         # Only a gateway with HTTPS and an identity provider has certificates and keys that expire.
-        key = {"kty": "OKP", "crv": "Ed25519", "kid": "a", "x": "11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}
-        (directory / "jwks").write_text(json.dumps({"keys": [key]}))
+        (directory / "jwks").write_text(json.dumps(JWKS))
         flags = "--jwt-issuer a --jwt-audience a --jwks jwks --public-certificate tls/a.pem --public-key tls/a.key"
         self.start(f"gateway {flags} --listen {secured} --listen-operations {self.operations[4]}")
 
@@ -148,22 +210,6 @@ class Deployment:
         target = f"--url http://{self.public} --origin http://{self.public} --key-file probe.key"
         self.start(f"probe {target} --interval 2s --timeout 3s --listen-operations {self.probe}")
         self.operations.append(self.probe)
-
-    def run(self, arguments: str) -> str:
-        command = [self.program, *arguments.split()]
-        return subprocess.check_output(command, cwd=self.directory, env=self.env, text=True, timeout=WAIT_SECONDS)
-
-    def start(self, arguments: str) -> subprocess.Popen[bytes]:
-        command = [self.program, *arguments.split()]
-        process = subprocess.Popen(command, cwd=self.directory, env=self.env, stdout=subprocess.PIPE)
-        self.stack.enter_context(process)
-        self.stack.callback(process.kill)
-        return process
-
-    def scrape(self) -> list[Series]:
-        text = "".join(get(address, "/metrics")[1] for address in self.operations)
-        samples = re.findall(r"^(\w+)(?:\{(.*)\})? \S+$", text, re.MULTILINE)
-        return [(name, dict(re.findall(r'(\w+)="([^"]*)"', labels))) for name, labels in samples]
 
     def use(self) -> None:
         """Does once what the dashboard counts."""
@@ -192,9 +238,34 @@ def test_alerts_use_series_that_exist_before_any_traffic(deployment: Deployment)
         scraped = deployment.scrape()
         return [f"{alert['alert']}: {found}" for alert in alerts for found in problems(alert["expr"], scraped)]
 
-    eventually(lambda: check([alert for alert in ALERTS if "Probe" not in alert["alert"]]))
+    eventually(lambda: check([alert for alert in ALERTS if not re.search("Probe|Agent", alert["alert"])]))
     deployment.start_probe()
-    eventually(lambda: check(ALERTS))
+    eventually(lambda: check([alert for alert in ALERTS if "Agent" not in alert["alert"]]))
+
+
+def test_one_healthy_machine_raises_no_alert(tmp_path: Path) -> None:
+    with contextlib.ExitStack() as stack:
+        machine = OneMachine(tmp_path, stack)
+        queries = [alert["expr"] for alert in ALERTS if "Agent" in alert["alert"]]
+        eventually(lambda: [found for query in queries for found in problems(query, machine.scrape())])
+        healthy = {
+            "kindred_node_ready 1",
+            "kindred_replica_shards_without_quorum 0",
+            "kindred_replica_degraded_shards 0",
+            *(f'kindred_agent_job_failing{{task="{task}"}} 0' for task in ("machines", "backup", "idle_sweep")),
+        }
+        eventually(lambda: sorted(healthy - set(machine.metrics().splitlines())))
+        samples = dict(re.findall(r"^(kindred_.*) (\S+)$", machine.metrics(), re.MULTILINE))
+    # The free space is that of the computer that runs the test.
+    del samples["kindred_replica_disk_free_bytes"]
+    # ALERTS also has those that wait for their `for`.
+    case = {
+        "interval": "1m",
+        "input_series": [{"series": series, "values": f"{value} " * 6} for series, value in samples.items()],
+        "promql_expr_test": [{"expr": "ALERTS", "eval_time": "5m", "exp_samples": []}],
+    }
+    (tmp_path / "case.yaml").write_text(yaml.safe_dump({"rule_files": [str(ALERTS_FILE)], "tests": [case]}))
+    promtool("test", "rules", tmp_path / "case.yaml")
 
 
 def test_dashboard_uses_series_that_exist(deployment: Deployment) -> None:

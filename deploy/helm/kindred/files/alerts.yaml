@@ -372,6 +372,13 @@ groups:
 
   - name: kindred-operations
     rules:
+      - alert: KindredAgentTaskFailing
+        expr: kindred_agent_job_failing == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: A machine's agent keeps failing at a task, such as backups or the renewal of certificates.
+          runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredagenttaskfailing
       - alert: KindredMixedVersions
         expr: |-
           count by (cluster, namespace, job) (
