@@ -220,6 +220,12 @@ def test_systemd_and_caddy_accept_their_files(first: Machine) -> None:
     first.run("caddy validate --config /etc/caddy/Caddyfile")
 
 
+def test_lost_data_is_restored_in_place(environment: Environment, first: Machine, accounts: Accounts) -> None:
+    first.run("kindred setup backup; systemctl stop kindred; rm -r /var/lib/kindred; systemctl start kindred")
+    first.kindred("setup restore /etc/kindred/recovery.json --reset")
+    check_sessions(environment, first, accounts)
+
+
 def test_a_lost_machine_is_restored(
     environment: Environment, first: Machine, second: Machine, accounts: Accounts
 ) -> None:
