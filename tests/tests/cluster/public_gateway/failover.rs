@@ -7,6 +7,7 @@ use kindred_cli::launcher::Signal;
 use kindred_client::RetryPolicy;
 use kindred_tests::http::{get, metric};
 use kindred_tests::run_test;
+use kindred_wire::pb::session::v1::watch_account_reply::Event;
 use kindred_wire::reason::Reason;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -146,26 +147,27 @@ async fn gateway_moves_to_an_address_that_is_added_while_it_runs() {
         let browser = gateway.browser().bearer(&site.token(&phone).await);
         let mut watch = browser.watch(&phone, 1).await.unwrap();
 
+        let streams = async || {
+            let text = get(&site.node.operations, "/metrics").await.unwrap().1;
+            ["Revocations/Watch", "Watches/Multiplex"].map(|method| {
+                let labels = format!(r#"method="kindred.edge.v1.{method}",role="gateway""#);
+                metric(&text, "kindred_frontend_call_seconds_count", &labels).unwrap()
+            })
+        };
+
         write("hosts", "127.0.0.2");
         write("addresses", &format!("{second}\n{first}"));
         gateway.wait_metric("kindred_gateway_serving_nodes", "", 2.0).await;
-        site.link(&mut phone).await;
-        watch.message().await.unwrap().unwrap();
-
-        let feeds = async || {
-            let text = get(&site.node.operations, "/metrics").await.unwrap().1;
-            let labels = r#"method="kindred.edge.v1.Revocations/Watch",role="gateway""#;
-            metric(&text, "kindred_frontend_call_seconds_count", labels).unwrap()
-        };
-        let before = feeds().await;
+        let before = streams().await;
         write("addresses", &second);
-        assert_eq!(Reason::of(&until_error(&mut watch).await.1), Some(Reason::ShardUnavailable));
-        browser.watch(&phone, 1).await.unwrap();
-        browser.list(&phone).await.unwrap();
-        wait_for("the revocation feed to move", async || {
-            (feeds().await > before).then_some(()).ok_or_else(String::new)
+        wait_for("the revocation feed and the watch to move", async || {
+            let now = streams().await;
+            if now[0] > before[0] && now[1] > before[1] { Ok(()) } else { Err(format!("{now:?}")) }
         })
         .await;
+        site.link(&mut phone).await;
+        while !matches!(watch.message().await.unwrap().unwrap().event, Some(Event::Change(_))) {}
+        assert_eq!(browser.list(&phone).await.unwrap().sessions.len(), 2);
     })
     .await;
 }

@@ -50,7 +50,7 @@ async fn refused_certificates_stay_out_until_they_are_allowed() {
         cluster.nodes[0].spawn().unwrap();
         wait_logged(&cluster.nodes[0], "node started").await;
         assert!(cluster.log(0).split("node started").next().unwrap().contains("list of refused certificates"));
-        wait_logged(&cluster.nodes[0], &format!("{stolen} is refused")).await;
+        wait_logged(&cluster.nodes[0], &format!("is refused; see {stolen}")).await;
 
         cluster.nodes[1].spawn().unwrap();
         cluster.succeed(&ctl(&format!("certificate allow {stolen}")));
