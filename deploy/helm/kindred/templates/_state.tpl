@@ -93,7 +93,7 @@ which is an immutable field, so that Kubernetes creates the Secret but never rep
 {{ with dig "metadata" "annotations" "kindred/topology" "" . }}{{ index (splitList " " .) 1 }}{{ end }}
 {{- end }}
 
-{{/* The regions that this upgrade appends, and those that an earlier one did not finish adding, separated by commas. */}}
+{{/* The regions that this upgrade appends, or that an earlier one did not finish adding, separated by commas. */}}
 {{- define "kindred.pendingRegions" -}}
 {{- $live := include "kindred.liveNodes" . | fromJson -}}
 {{- $pending := list -}}
