@@ -95,7 +95,7 @@ impl<'a> Place<'a> {
             return Ok(Self::without_permit(admission, applicant));
         };
         let times = (Instant::now(), wait_deadline());
-        let shard = shards.map().ticket(&applicant.ticket).ok_or_else(|| Failure::new(Reason::TicketNotFound))?;
+        let shard = shards.map().ticket(&applicant.ticket).ok_or_else(|| Failure::new(Reason::ShardUnavailable))?;
         let registry = shards.registry();
         let incident = registry.linking.incident(shards.region());
         controls.gate.set_incident_rate(incident.and_then(|incident| NonZeroU32::new(incident.tickets_per_second)));

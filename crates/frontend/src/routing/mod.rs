@@ -58,20 +58,27 @@ impl ShardRouter {
     /// Looks up the region that `field` names. The failure lists the valid names.
     pub(crate) fn known_region(&self, name: &str, field: &'static str) -> Result<RegionIndex, Failure> {
         let map = self.shards().map();
-        if map.new_region.as_ref().is_some_and(|new| new.name == name) {
-            return Err(region_not_serving());
-        }
-        map.region(name).ok_or_else(|| invalid(field).expecting(one_of(map.regions.iter().map(|region| &region.name))))
+        map.region(name).ok_or_else(|| match self.is_certain(|map| map.region_names().all(|known| known != name)) {
+            true => invalid(field).expecting(one_of(map.regions.iter().map(|region| &region.name))),
+            false => region_not_serving(),
+        })
     }
 
     pub(crate) fn ticket_shard(&self, ticket: &TicketId) -> Result<ShardId, Failure> {
         let map = self.shards().map();
         map.ticket(ticket).ok_or_else(|| {
             let region = ticket.region();
-            let is_new =
-                region >= map.next_region() && (map.region_name(region).is_some() || region == self.shards().region());
-            if is_new { region_not_serving() } else { Failure::new(Reason::TicketNotFound) }
+            let is_invented = region < map.next_region() || self.is_certain(|map| map.region_name(region).is_none());
+            if is_invented { Failure::new(Reason::TicketNotFound) } else { region_not_serving() }
         })
+    }
+
+    /// Whether the shard map has this property, and is recent enough to name every region that serves. A node that was
+    /// down or wiped may have missed a whole addition.
+    fn is_certain(&self, property: impl FnOnce(&ShardMap) -> bool) -> bool {
+        let metadata = self.shards().map().metadata_shard();
+        metadata.and_then(|shard| self.shards().query_applied(shard, &Query::Map)).is_some()
+            && property(&self.shards().map())
     }
 
     pub(crate) fn account_shard(&self, home: RegionIndex, account: &AccountId) -> Result<ShardId, Failure> {
@@ -132,7 +139,8 @@ impl ShardRouter {
 
 /// Other nodes may know that the region serves, so this says nothing about its accounts and tickets.
 fn region_not_serving() -> Failure {
-    Failure::new(Reason::ShardUnavailable).with(WHY, "the region is still being added; try again")
+    Failure::new(Reason::ShardUnavailable)
+        .with(WHY, "the region is being added, or this node is out of date; try again")
 }
 
 /// Queries this node's replica or else the nearest one, however stale it is. It needs no leader.

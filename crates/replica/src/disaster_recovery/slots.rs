@@ -15,7 +15,7 @@ use kindred_core::id::{ShardId, Slot};
 use kindred_core::limits::{INCARNATION_NUMBERS, SLOT_BATCH_RECORDS_MAX};
 use kindred_core::migration::slots::SlotMigrationStep;
 use kindred_core::state_machine::command::{Command, Principal};
-use kindred_core::state_machine::state::Key;
+use kindred_core::state_machine::state::{Key, View as _};
 use kindred_store::engine::Engine;
 use kindred_store::keys::MetaKey;
 use kindred_store::state::StateView;
@@ -57,7 +57,20 @@ pub fn latest_map(disks: &[&dyn Engine], first: &ShardMap) -> Result<ShardMap, E
             }
         }
     }
-    Ok(latest)
+    Ok(if has_new_region_served(disks, &latest)? { latest.with_region_serving() } else { latest })
+}
+
+/// Whether the region that is being added has accounts. The entry that completed it is then lost, and its missing
+/// shards must be abandoned like any others.
+fn has_new_region_served(disks: &[&dyn Engine], map: &ShardMap) -> Result<bool, Error> {
+    for (disk, shard) in disks.iter().flat_map(|disk| map.new_region_shards().map(|shard| (*disk, shard))) {
+        if let Some(stored) = read_meta::<AppliedMeta>(disk, shard, MetaKey::Applied)?
+            && !StateView::new(disk, shard, stored.generation).accounts(None, 1)?.is_empty()
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// A complete copy of some slots: (map epoch that it is at least as new as, shard, slots).

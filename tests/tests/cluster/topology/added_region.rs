@@ -20,7 +20,7 @@ async fn one_node_adds_a_region_and_restores_from_before_and_after() {
         cluster.nodes[0].spawn().unwrap();
         cluster.wait_ready().await;
         assert_eq!(ctl(&cluster, "status --wait").await.matches("tolerates no failure").count(), 1);
-        cluster.fail(&ctl_line(&cluster, "region add ap"), 2, &["kindred keys add"]);
+        cluster.fail(&ctl_line(&cluster, "region add ap"), 3, &["kindred keys add"]);
 
         let env = kindred_client::env::real();
         let client =

@@ -1,7 +1,7 @@
 //! When a ticket's region is unreachable, its companion gets NEW_TICKET, or LINKED if the link was committed.
 
 use kindred_client::Device;
-use kindred_core::id::{ShardId, TicketId};
+use kindred_core::id::{PublicKey, RegionIndex, ShardId, Slot, TicketId};
 use kindred_wire::pb::pairing::v1::watch_ticket_reply::Event;
 use kindred_wire::reason::Reason;
 
@@ -39,5 +39,18 @@ async fn new_watch_gets_new_ticket_only_in_remote_outage() {
     cluster.groups.set_leaderless(shard, Some(10_000));
     assert_eq!(watch_error().await, Some(Reason::NewTicket));
     cluster.groups.all().into_iter().for_each(|shard| cluster.groups.set_leaderless(shard, Some(10_000)));
+    assert_eq!(watch_error().await, Some(Reason::ShardUnavailable));
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_may_have_missed_a_new_region_does_not_deny_its_tickets() {
+    let cluster = Cluster::start().await;
+    let ticket = TicketId::compose(RegionIndex(7), Slot(0), &PublicKey::ed25519([1; 32]), &cluster.request());
+    let client = cluster.client(&["east"]);
+    let device = cluster.device();
+    let watch_error =
+        async || client.watch_ticket_as(&device, &ticket, cluster.request()).next().await.unwrap_err().reason();
+    assert_eq!(watch_error().await, Some(Reason::TicketNotFound));
+    cluster.groups.set_leaderless(ShardId(1), Some(10_000));
     assert_eq!(watch_error().await, Some(Reason::ShardUnavailable));
 }

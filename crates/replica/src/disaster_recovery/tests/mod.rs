@@ -3,5 +3,6 @@
 mod accounts;
 mod incarnations;
 mod lost_shards;
+mod new_region;
 mod sources;
 mod support;
