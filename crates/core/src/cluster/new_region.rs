@@ -47,11 +47,6 @@ impl ShardMap {
         self.regions.len().saturating_sub(self.added_regions as usize)
     }
 
-    /// Whether a region has been added, or is being added.
-    pub fn has_gained_regions(&self) -> bool {
-        self.added_regions > 0 || self.new_region.is_some()
-    }
-
     /// The index of the region that is being added, or else of the next one.
     pub fn next_region(&self) -> RegionIndex {
         RegionIndex(u16::try_from(self.regions.len()).unwrap_or(u16::MAX))
@@ -71,45 +66,50 @@ impl ShardMap {
             None => self.new_region_shards().next().filter(|_| region == self.next_region()),
         }
     }
+}
 
-    /// The shards of the revocation feed: those that hold sessions, and those that are about to.
-    pub fn feed_shards(&self) -> impl Iterator<Item = ShardId> {
-        let is_announced = self.new_region.as_ref().is_some_and(|new| new.is_announced);
-        let serving = self.regions.iter().flat_map(|region| &region.shards).map(|(shard, _)| *shard);
-        serving.chain(self.new_region_shards().filter(move |_| is_announced))
-    }
+/// Whether a region has been added, or is being added.
+pub fn has_any(map: &ShardMap) -> bool {
+    map.added_regions > 0 || map.new_region.is_some()
+}
 
-    /// Starts adding a region, whose name must be valid and not among [`Self::region_names`].
-    pub fn add_region(&self, name: &str) -> Result<Self, ReshardError> {
-        self.require_idle()?;
-        if self.regions.len() >= REGIONS_MAX {
-            return Err(ReshardError::TooManyRegions);
-        }
-        Ok(self.with_requested_region(name))
-    }
+/// The shards of the revocation feed: those that hold sessions, and those that are about to.
+pub fn feed_shards(map: &ShardMap) -> impl Iterator<Item = ShardId> {
+    let is_announced = map.new_region.as_ref().is_some_and(|new| new.is_announced);
+    let serving = map.regions.iter().flat_map(|region| &region.shards).map(|(shard, _)| *shard);
+    serving.chain(map.new_region_shards().filter(move |_| is_announced))
+}
 
-    /// Starts the addition, or starts it over, with shards whose ids have never been used.
-    #[must_use]
-    pub fn with_requested_region(&self, name: &str) -> Self {
-        let first_shard = self.next_shard;
-        let new = NewRegion { name: name.to_owned(), first_shard, bootstrap_replicas: Vec::new(), is_announced: false };
-        Self { next_shard: ShardId(first_shard.0.saturating_add(self.initial_per_region)), ..self.with_new_region(new) }
+/// Starts adding a region, whose name must be valid and not among [`ShardMap::region_names`].
+pub fn request(map: &ShardMap, name: &str) -> Result<ShardMap, ReshardError> {
+    map.require_idle()?;
+    if map.regions.len() >= REGIONS_MAX {
+        return Err(ReshardError::TooManyRegions);
     }
+    Ok(start(map, name))
+}
 
-    /// Advances the addition to the stage of `new`.
-    #[must_use]
-    pub fn with_new_region(&self, new: NewRegion) -> Self {
-        Self { epoch: self.epoch.saturating_add(1), new_region: Some(new), ..self.clone() }
-    }
+/// Starts the addition, or starts it over, with shards whose ids have never been used.
+#[must_use]
+pub fn start(map: &ShardMap, name: &str) -> ShardMap {
+    let first_shard = map.next_shard;
+    let new = NewRegion { name: name.to_owned(), first_shard, bootstrap_replicas: Vec::new(), is_announced: false };
+    ShardMap { next_shard: ShardId(first_shard.0.saturating_add(map.initial_per_region)), ..advance(map, new) }
+}
 
-    /// Completes the addition.
-    #[must_use]
-    pub fn with_region_serving(&self) -> Self {
-        let mut next = Self { epoch: self.epoch + 1, ..self.clone() };
-        if let Some(new) = next.new_region.take() {
-            next.regions.push(RegionShards::initial(&new.name, new.first_shard, self.initial_per_region));
-            next.added_regions += 1;
-        }
-        next
+/// Advances the addition to the stage of `new`.
+#[must_use]
+pub fn advance(map: &ShardMap, new: NewRegion) -> ShardMap {
+    ShardMap { epoch: map.epoch.saturating_add(1), new_region: Some(new), ..map.clone() }
+}
+
+/// Completes the addition.
+#[must_use]
+pub fn complete(map: &ShardMap) -> ShardMap {
+    let mut next = ShardMap { epoch: map.epoch + 1, ..map.clone() };
+    if let Some(new) = next.new_region.take() {
+        next.regions.push(RegionShards::initial(&new.name, new.first_shard, map.initial_per_region));
+        next.added_regions += 1;
     }
+    next
 }

@@ -253,15 +253,6 @@ impl ShardMap {
         of_split.into_iter().chain(self.new_region_shards().map(|shard| (shard, Some(self.next_region()))))
     }
 
-    /// Those of [`Self::new_shards`] for which a replica has been chosen to bootstrap them, with that replica's id.
-    pub fn bootstrap_replicas(&self) -> Vec<(ShardId, u64)> {
-        match (self.transfer, &self.new_region) {
-            (Some(SlotMigration { to, stage: Stage::Bootstrapping(replica), .. }), _) => vec![(to, replica)],
-            (_, Some(new)) => self.new_region_shards().zip(new.bootstrap_replicas.iter().copied()).collect(),
-            _ => Vec::new(),
-        }
-    }
-
     /// The shards, in all regions, that may have held an account of this shard; empty for a directory shard.
     ///
     /// The first map is no exception: a disaster recovery may have lost a later one, in which other slots were here.

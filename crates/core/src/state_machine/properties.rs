@@ -13,6 +13,7 @@ use crate::account::account_recovery::AccountRecoveryStep;
 use crate::account::event_log::HeldSummary;
 use crate::account::permissions::Action as A;
 use crate::account::suspension::SignedUnlink;
+use crate::cluster::new_region;
 use crate::cluster::registry::RegistryStep;
 use crate::cluster::version::ClusterVersion as V;
 use crate::crypto::region_keys::KeyStep;
@@ -434,7 +435,7 @@ fn of_slot_migration(step: &SlotMigrationStep) -> Properties<'static> {
     match step {
         SlotMigrationStep::Decide(map) => {
             let version = if map.is_directory_partitioned() { V::PARTITIONED_DIRECTORY } else { V::INITIAL };
-            let version = if map.has_gained_regions() { V::ADDED_REGIONS } else { version };
+            let version = if new_region::has_any(map) { V::ADDED_REGIONS } else { version };
             let urgency = if map.transfer.is_none() { Urgent } else { Routine };
             row(Shard, Idempotent, A::Bookkeeping, Signer::None, version, urgency, BASE)
         }

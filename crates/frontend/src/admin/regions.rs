@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kindred_core::cluster::new_region::is_valid_name;
+use kindred_core::cluster::new_region::{self, is_valid_name};
 use kindred_core::cluster::shard_map::ReshardError;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::limits::NODE_NAME_BYTES_MAX;
@@ -52,7 +52,7 @@ impl RegionsService {
             return Err(invalid("region").expecting("a region in the nodes' key file").with(WHY, why));
         }
         let busy = |why: String| Failure::new(Reason::ShardUnavailable).after(BUSY_RETRY_MS).with(WHY, why);
-        let next = map.add_region(name).map_err(|error| match error {
+        let next = new_region::request(&map, name).map_err(|error| match error {
             ReshardError::TooManyRegions => invalid("region").with(WHY, error.to_string()),
             _ => busy(error.to_string()),
         })?;

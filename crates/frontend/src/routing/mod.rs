@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use kindred_core::cluster::new_region;
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::env::Env;
 use kindred_core::id::{AccountId, RegionIndex, RequestId, ShardId, TicketId};
@@ -156,7 +157,7 @@ pub(crate) async fn query_nearest(shards: &dyn Shards, shard: ShardId, query: Qu
 /// Validates the requested shards. An empty list means all shards that hold sessions, or are about to.
 pub(crate) fn subscribed_shards(router: &ShardRouter, requested: &[u32]) -> Result<BTreeSet<ShardId>, Failure> {
     let map = router.shards().map();
-    let all: BTreeSet<_> = map.feed_shards().collect();
+    let all: BTreeSet<_> = new_region::feed_shards(&map).collect();
     if requested.is_empty() {
         return Ok(all);
     }

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kindred_core::cluster::new_region;
 use kindred_core::cluster::registry::RegistryStep;
 use kindred_core::cluster::settings::{CHANGEABLE, Settings};
 use kindred_core::cluster::shard_map::ShardMap;
@@ -93,7 +94,7 @@ pub fn stored_differences(
         found.extend(differences.map(|difference| difference.describe("in the configuration", "in the cluster")));
     }
     if let Some(Record::RegionKeys(keys)) = view.get(&Key::RegionKeys)? {
-        let latest = ShardMap::of(&view)?.filter(ShardMap::has_gained_regions).unwrap_or_else(|| map.clone());
+        let latest = ShardMap::of(&view)?.filter(new_region::has_any).unwrap_or_else(|| map.clone());
         let keyring = Keyring::new(vault, SharedShardMap::new(latest));
         keyring.load(&keys);
         found.extend(keyring.undecryptable_reason());

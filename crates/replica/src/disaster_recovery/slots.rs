@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use kindred_core::cluster::new_region;
 use kindred_core::cluster::settings::Settings;
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::cluster::slots::Slots;
@@ -57,7 +58,7 @@ pub fn latest_map(disks: &[&dyn Engine], first: &ShardMap) -> Result<ShardMap, E
             }
         }
     }
-    Ok(if has_new_region_served(disks, &latest)? { latest.with_region_serving() } else { latest })
+    Ok(if has_new_region_served(disks, &latest)? { new_region::complete(&latest) } else { latest })
 }
 
 /// Whether the region that is being added has accounts. The entry that completed it is then lost, and its missing
@@ -137,7 +138,7 @@ impl Rebuild<'_> {
         // An announced region may have served, and the entry that says so may be lost.
         let has_new_region = known.new_region.as_ref().is_some_and(|new| new.is_announced)
             && known.new_region_shards().all(|shard| self.view(shard).is_ok());
-        let known = &if has_new_region { known.with_region_serving() } else { known.clone() };
+        let known = &if has_new_region { new_region::complete(known) } else { known.clone() };
         let first = known.unsplit();
         let staged: Vec<_> = known.hosted().into_iter().filter(|(shard, _)| self.view(*shard).is_ok()).collect();
         let mut copies = Vec::<SlotCopy>::new();
@@ -172,7 +173,7 @@ impl Rebuild<'_> {
             *metadata = others.iter().fold(Slots::range(0..Slot::COUNT), |rest, slots| rest.without(slots));
         }
         if let Some(new) = &known.new_region {
-            map = map.with_requested_region(&new.name);
+            map = new_region::start(&map, &new.name);
         }
         for (shard, _) in &staged {
             self.apply_step(*shard, SlotMigrationStep::Learn { shard: *shard, map: Box::new(map.clone()) })?;

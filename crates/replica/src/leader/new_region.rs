@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kindred_core::cluster::new_region::NewRegion;
+use kindred_core::cluster::new_region::{self, NewRegion};
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::crypto::region_keys::Purpose;
 use kindred_core::id::ShardId;
@@ -26,20 +26,20 @@ impl MigrationDriver<'_> {
         let next = if new.bootstrap_replicas.is_empty() {
             self.leaderless_since = None;
             let chosen = map.new_region_shards().map(|shard| self.context.bootstrap_replica(shard));
-            map.with_new_region(NewRegion { bootstrap_replicas: chosen.collect::<Option<_>>()?, ..new.clone() })
+            new_region::advance(map, NewRegion { bootstrap_replicas: chosen.collect::<Option<_>>()?, ..new.clone() })
         } else if self.has_timed_out(new.first_shard, has_leaders) {
             tracing::warn!(region = new.name, "a shard of the new region has no leader; bootstrapping replacements");
-            map.with_requested_region(&new.name)
+            new_region::start(map, &new.name)
         } else if !new.is_announced {
             self.prepare_shards(map).await?;
-            map.with_new_region(NewRegion { is_announced: true, ..new.clone() })
+            new_region::advance(map, NewRegion { is_announced: true, ..new.clone() })
         } else {
             for (shard, _) in map.shards() {
                 self.announce_to(shard, map).await?;
             }
             sleep(KEY_DISTRIBUTION).await;
             self.check_voters(map).await?;
-            map.with_region_serving()
+            new_region::complete(map)
         };
         let is_serving = next.new_region.is_none();
         self.submit_step(self.replica.shard(), SlotMigrationStep::Decide(Box::new(next))).await?;

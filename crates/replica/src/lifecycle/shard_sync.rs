@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use kindred_core::cluster::shard_map::FIRST_EPOCH;
+use kindred_core::cluster::shard_map::{FIRST_EPOCH, ShardMap, SlotMigration, Stage};
 use kindred_core::id::ShardId;
 use kindred_core::mutant;
 use kindred_wire::tasks::CriticalTasks;
@@ -77,7 +77,7 @@ impl ShardSync {
                 for shard in self.lifecycle.stored_shards().await?.difference(&wanted).filter(is_removed) {
                     self.lifecycle.remove(*shard).await?;
                 }
-                for (shard, replica) in map.bootstrap_replicas() {
+                for (shard, replica) in bootstrap_replicas(&map) {
                     self.lifecycle.bootstrap_shard(shard, replica).await?;
                 }
                 Ok::<_, Error>(())
@@ -182,5 +182,14 @@ impl ShardSync {
         }
         tracing::info!(shard = shard.0, replica = id, "deleted a replica that is assigned to other nodes");
         Ok(true)
+    }
+}
+
+/// The new shards for which a replica has been chosen to bootstrap them, each with that replica's id.
+fn bootstrap_replicas(map: &ShardMap) -> Vec<(ShardId, u64)> {
+    match (map.transfer, &map.new_region) {
+        (Some(SlotMigration { to, stage: Stage::Bootstrapping(replica), .. }), _) => vec![(to, replica)],
+        (_, Some(new)) => map.new_region_shards().zip(new.bootstrap_replicas.iter().copied()).collect(),
+        _ => Vec::new(),
     }
 }

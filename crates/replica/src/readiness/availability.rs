@@ -130,6 +130,7 @@ impl AvailabilityMonitor {
             match quorum {
                 // Peers take a moment to notice that a leader is gone.
                 Quorum::Exists if debouncer.has_served && self.is_electing(*shard) => degraded.push(reason),
+                Quorum::Exists if self.is_keyless_alone(*shard) => degraded.push(reason),
                 Quorum::Exists => why.push(reason),
                 Quorum::Unknown if !debouncer.has_served && !debouncer.cut_off_shards.contains(shard) => {
                     why.push(format!("{reason}, and the voters that do not answer may have a quorum"));
@@ -164,6 +165,15 @@ impl AvailabilityMonitor {
     pub(crate) fn peer_cache(&self) -> PeerCache {
         let cut_off_shards = self.debouncer.lock().cut_off_shards.clone();
         PeerCache { addresses: self.reports.direct_addresses.first_hand(), cut_off_shards }
+    }
+
+    /// Whether this node is the shard's only member, and has the keys of its own region but not of the shard's. No node
+    /// serves that shard any better, and the other regions must not fail with it.
+    fn is_keyless_alone(&self, shard: ShardId) -> bool {
+        self.running
+            .get(shard)
+            .is_some_and(|replica| !replica.may_lead() && replica.is_leader() && replica.members().len() == 1)
+            && self.readiness.keyring.may_lead(Some(self.router.region))
     }
 
     fn is_electing(&self, shard: ShardId) -> bool {

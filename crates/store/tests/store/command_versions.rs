@@ -7,6 +7,7 @@ use kindred_core::account::bundle::Bundle;
 use kindred_core::account::event_log::WebhookProgress;
 use kindred_core::account::suspension::SignedUnlink;
 use kindred_core::cluster::assignment::ReplicaPolicy;
+use kindred_core::cluster::new_region;
 use kindred_core::cluster::registry::{DesiredState, Node, Policy, RegistryStep, Site, Survival};
 use kindred_core::cluster::shard_map::{ShardMap, Stage};
 use kindred_core::cluster::slots::Slots;
@@ -430,8 +431,8 @@ fn migration_steps() -> Vec<Command> {
         SlotMigrationStep::Clear { epoch, keys: vec![Key::Moved(account())] },
         SlotMigrationStep::Finish { epoch },
         SlotMigrationStep::Abort { start_epoch: epoch },
-        SlotMigrationStep::Decide(Box::new(initial.with_requested_region("us"))),
-        SlotMigrationStep::Decide(Box::new(initial.with_requested_region("us").with_region_serving())),
+        SlotMigrationStep::Decide(Box::new(new_region::start(&initial, "us"))),
+        SlotMigrationStep::Decide(Box::new(new_region::complete(&new_region::start(&initial, "us")))),
         SlotMigrationStep::InheritClock { time_ms: 2, recovered_ms: 1 },
     ];
     moves.map(Command::Move).into_iter().chain(slots.map(Command::Transfer)).collect()

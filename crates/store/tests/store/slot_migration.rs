@@ -1,6 +1,6 @@
 //! Round-trip and golden tests for the shard map and slot migration.
 
-use kindred_core::cluster::new_region::NewRegion;
+use kindred_core::cluster::new_region::{self, NewRegion};
 use kindred_core::cluster::shard_map::{ShardMap, Stage};
 use kindred_core::cluster::slots::Slots;
 use kindred_core::id::{AccountId, RegionIndex, ShardId, hex};
@@ -96,9 +96,9 @@ fn abort_round_trips_and_matches_golden_file() {
 
 #[test]
 fn added_regions_round_trip_and_match_golden_file() {
-    let serving = ShardMap::initial(&["eu".to_owned()], 1).with_requested_region("us").with_region_serving();
+    let serving = new_region::complete(&new_region::start(&ShardMap::initial(&["eu".to_owned()], 1), "us"));
     let new = NewRegion { name: "ap".into(), first_shard: SHARD, bootstrap_replicas: vec![7], is_announced: true };
-    let record = Record::Map(Box::new(serving.with_new_region(new)));
+    let record = Record::Map(Box::new(new_region::advance(&serving, new)));
     let entry = entry(SlotMigrationStep::InheritClock { time_ms: 9, recovered_ms: 8 });
     let record_bytes = codec::encode_record(&record);
     let entry_bytes = codec::encode_entry(&entry);

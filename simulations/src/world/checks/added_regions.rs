@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kindred_core::cluster::new_region;
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::id::{RegionIndex, ShardId};
 
@@ -46,7 +47,7 @@ impl World {
         });
         maps.any(|own| {
             own.region_name(region) == self.map.region_name(region)
-                && own.feed_shards().any(|fed| Some(fed) == self.map.first_shard(region))
+                && new_region::feed_shards(&own).any(|fed| Some(fed) == self.map.first_shard(region))
         })
     }
 }

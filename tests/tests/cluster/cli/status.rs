@@ -234,6 +234,11 @@ fn move_is_a_notice_until_the_members_match_the_assignment() {
 #[test]
 fn single_node_is_healthy_only_if_no_more_are_expected() {
     let levels = [None, Some(3), Some(1)].map(|expected| Report::new(&cluster(1, 2), None, expected).status);
+    assert_eq!(levels, [Level::Healthy, Level::Degraded, Level::Healthy]);
+    // A larger cluster that was restored onto one node.
+    let mut restored = cluster(1, 2);
+    restored.topology.as_mut().unwrap().version += kindred_core::limits::INCARNATION_NUMBERS;
+    let levels = [None, Some(3), Some(1)].map(|expected| Report::new(&restored, None, expected).status);
     assert_eq!(levels, [Level::Degraded, Level::Degraded, Level::Healthy]);
 }
 

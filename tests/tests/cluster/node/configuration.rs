@@ -20,7 +20,6 @@ impl Fixture {
             assert!(output.status.success(), "{arguments:?}: {output:?}");
         };
         run(&["keys", "new", "--regions", "eu", "--out", "keys"]);
-        run(&["keys", "new", "--regions", "eu,us", "--out", "others"]);
         run(&["certificates", "--nodes", "a,b", "--out", "tls"]);
         std::fs::write(dir.path().join("file"), "not a directory").unwrap();
         Self { dir }
@@ -134,7 +133,6 @@ const INVALID_EDITS: &[(&str, &str, &str)] = &[
     ("/tls/ca.pem", "/tls/b.pem", "b.pem"),
     ("/keys\"", "/no-keys\"", "no-keys"),
     ("/keys\"", "/tls\"", "cluster.key_encryption_key"),
-    ("/keys\"", "/others\"", "`us`"),
     ("[cluster.peers]", "ticket_keys = \"file\"\n[cluster.peers]", "generates its own ticket keys"),
     ("handshake_ms = 5000", "handshake_ms = 1", "limits.handshake_ms"),
     ("handshake_ms = 5000", "request_bytes_max = 1000", "limits.request_bytes_max"),

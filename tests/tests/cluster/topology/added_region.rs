@@ -2,7 +2,7 @@
 
 use kindred_client::gateway::{Gateway, Options, Verdict};
 use kindred_client::{Client, LinkedDevice};
-use kindred_tests::{TestUsers, run_long_test};
+use kindred_tests::{TestUsers, http, run_long_test};
 use kindred_wire::token::Audience;
 
 use crate::custom_cluster::CustomCluster;
@@ -13,8 +13,8 @@ async fn one_node_adds_a_region_and_restores_from_before_and_after() {
     run_long_test(3, async {
         let mut cluster = CustomCluster::new(&["a", "b"]);
         cluster.succeed("certificates --out tls --nodes a,b");
-        cluster.succeed("keys add --regions us --from keys --out more");
-        std::fs::rename(cluster.path("more"), cluster.path("keys")).unwrap();
+        std::fs::rename(cluster.path("keys"), cluster.path("keys.old")).unwrap();
+        cluster.succeed("keys add --regions us --from keys.old --out keys");
         cluster.succeed("ctl backup key --out backup.key");
         configure(&cluster, 0, "eu", "['eu']");
         cluster.nodes[0].spawn().unwrap();
@@ -53,6 +53,20 @@ async fn one_node_adds_a_region_and_restores_from_before_and_after() {
         client.renew_token(&ann, Audience::Edge, || 0, users.request_id()).await.unwrap();
         ctl(&cluster, "node decommission b").await;
         ctl(&cluster, "status --wait").await;
+
+        // A rollback of the key file must not take the first region out of service.
+        cluster.nodes[0].kill();
+        std::fs::rename(cluster.path("keys.old"), cluster.path("keys")).unwrap();
+        cluster.nodes[0].spawn().unwrap();
+        let operations = &cluster.nodes[0].operations;
+        wait_unready(operations, "lacks the region's keys").await;
+        // A verdict takes effect once it has lasted for 3 s.
+        tokio::time::sleep(std::time::Duration::from_secs(4)).await;
+        wait_for("a degraded node", async || match http::get(operations, "/readyz?allow=degraded").await? {
+            (200, _) => Ok(()),
+            (_, body) => Err(body),
+        })
+        .await;
     })
     .await;
 }

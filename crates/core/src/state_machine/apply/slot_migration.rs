@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::{StepResult, Tx};
+use crate::cluster::new_region;
 use crate::cluster::shard_map::{FIRST_EPOCH, ShardMap};
 use crate::cluster::slots::Slots;
 use crate::id::{AccountId, ShardId};
@@ -102,7 +103,7 @@ impl Tx<'_> {
 
     /// Has no effect outside the metadata shard.
     fn record_regions(&mut self, map: &ShardMap) -> Result<(), ReadError> {
-        if map.has_gained_regions()
+        if new_region::has_any(map)
             && let Some(registry) = record!(Registry, self.get(&Key::Registry)?)
             && let Some(next) = registry.with_regions_of(map)
         {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kindred_core::cluster::membership::{Member, Plan, ShardView};
-use kindred_core::cluster::new_region::NewRegion;
+use kindred_core::cluster::new_region::{self, NewRegion};
 use kindred_core::cluster::registry::{DesiredState, Node, Policy, Registry, RegistryStep, Site};
 use kindred_core::cluster::settings::{RESTORED_SINGLE_NODE, Settings};
 use kindred_core::cluster::shard_map::{ReshardError, ShardMap};
@@ -47,12 +47,12 @@ fn decide(shard: &mut Shard, map: &ShardMap) -> Reply {
 
 #[test]
 fn shards_are_hosted_then_followed_and_only_then_own_accounts() {
-    let requested = initial().add_region("ap").unwrap();
+    let requested = new_region::request(&initial(), "ap").unwrap();
     let announced =
-        requested.with_new_region(NewRegion { is_announced: true, ..requested.new_region.clone().unwrap() });
-    let serving = announced.with_region_serving();
-    let counts =
-        [&requested, &announced, &serving].map(|map| (map.hosted().len(), map.feed_shards().count(), map.region("ap")));
+        new_region::advance(&requested, NewRegion { is_announced: true, ..requested.new_region.clone().unwrap() });
+    let serving = new_region::complete(&announced);
+    let counts = [&requested, &announced, &serving]
+        .map(|map| (map.hosted().len(), new_region::feed_shards(map).count(), map.region("ap")));
     assert_eq!(counts, [(7, 4, None), (7, 6, None), (7, 6, Some(ADDED))]);
     assert_eq!(serving.unsplit().regions, serving.regions);
     assert_eq!(Settings::of_map(&serving), Settings::of_map(&initial()));
@@ -60,17 +60,18 @@ fn shards_are_hosted_then_followed_and_only_then_own_accounts() {
     for id in (0..20).map(account) {
         assert_eq!(serving.account(ADDED, &id), serving.initial_account_owner(ADDED, &id));
     }
-    assert!(announced.with_requested_region("ap").new_region_shards().all(|shard| shard > NEW_SHARDS[1]));
+    assert!(new_region::start(&announced, "ap").new_region_shards().all(|shard| shard > NEW_SHARDS[1]));
 }
 
 #[test]
 fn map_has_one_change_at_a_time_and_a_bounded_number_of_regions() {
-    let requested = initial().add_region("ap").unwrap();
-    assert_eq!(requested.add_region("sa"), Err(ReshardError::AddingRegion));
+    let requested = new_region::request(&initial(), "ap").unwrap();
+    assert_eq!(new_region::request(&requested, "sa"), Err(ReshardError::AddingRegion));
     assert_eq!(requested.split(ShardId(100)), Err(ReshardError::AddingRegion));
-    assert!(matches!(initial().split(ShardId(100)).unwrap().add_region("ap"), Err(ReshardError::Busy(..))));
-    let full = (2..REGIONS_MAX).fold(initial(), |map, n| map.add_region(&n.to_string()).unwrap().with_region_serving());
-    assert_eq!(full.add_region("ap"), Err(ReshardError::TooManyRegions));
+    assert!(matches!(new_region::request(&initial().split(ShardId(100)).unwrap(), "ap"), Err(ReshardError::Busy(..))));
+    let full = (2..REGIONS_MAX)
+        .fold(initial(), |map, n| new_region::complete(&new_region::request(&map, &n.to_string()).unwrap()));
+    assert_eq!(new_region::request(&full, "ap"), Err(ReshardError::TooManyRegions));
 }
 
 #[test]
@@ -78,9 +79,9 @@ fn inherited_repair_window_allows_an_addition_but_no_split() {
     let mut shard = Shard::default();
     run_step(&mut shard, SlotMigrationStep::InheritClock { time_ms: 1 << 35, recovered_ms: (1 << 35) - 9 }).unwrap();
     assert_eq!(decide(&mut shard, &initial().split(ShardId(100)).unwrap()), Err(Rejection::InvalidRequest("recovery")));
-    let requested = initial().add_region("ap").unwrap();
+    let requested = new_region::request(&initial(), "ap").unwrap();
     decide(&mut shard, &requested).unwrap();
-    decide(&mut shard, &requested.with_region_serving()).unwrap();
+    decide(&mut shard, &new_region::complete(&requested)).unwrap();
 }
 
 #[test]
@@ -88,7 +89,7 @@ fn metadata_and_new_regions_have_one_voter_only_if_every_region_has() {
     for (single, expected) in [(0, 3), (1, 3), (2, 1)] {
         let mut shard = Shard::default();
         shard.memory.write(&[(Key::Registry, Some(Record::Registry(registry(&["a"], single))))]);
-        decide(&mut shard, &initial().add_region("ap").unwrap()).unwrap();
+        decide(&mut shard, &new_region::request(&initial(), "ap").unwrap()).unwrap();
         let Some(Record::Registry(after)) = shard.memory.records.get(&Key::Registry) else { panic!("no registry") };
         assert_eq!([None, Some(ADDED)].map(|home| after.policy(home).voters), [expected; 2]);
     }

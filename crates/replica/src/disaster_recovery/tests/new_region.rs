@@ -1,6 +1,6 @@
 //! Recoveries in the middle of adding a region.
 
-use kindred_core::cluster::new_region::NewRegion;
+use kindred_core::cluster::new_region::{self, NewRegion};
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::id::{RegionIndex, ShardId};
 use kindred_core::migration::slots::SlotMigrationStep;
@@ -21,9 +21,9 @@ fn initial() -> ShardMap {
 
 /// A disk that has logged, but not applied, the announcement of a region, and has these shards of it.
 fn survivor(shards: &[ShardId]) -> Disk {
-    let requested = initial().with_requested_region("east");
+    let requested = new_region::start(&initial(), "east");
     let announced =
-        requested.with_new_region(NewRegion { is_announced: true, ..requested.new_region.clone().unwrap() });
+        new_region::advance(&requested, NewRegion { is_announced: true, ..requested.new_region.clone().unwrap() });
     let decide = |map| invocation(Command::Transfer(SlotMigrationStep::Decide(Box::new(map))), Principal::Cluster);
     let disk = Disk::new(0).upgraded().log(METADATA, 1, [requested, announced].map(decide).into());
     [ShardId(100), ShardId(101)].iter().chain(shards).fold(disk, |disk, shard| disk.log(*shard, 1, vec![]))
