@@ -79,8 +79,8 @@ enum Command {
     /// A later run changes only the settings that you pass, and an empty value clears one. It changes no secret, and
     /// restarts only the services whose files have changed.
     ///
-    /// JSON output has `machine`, `started`, `checks`, `restored`, `recovery_file`, `recovery_file_changed`, `app_file`,
-    /// `notes`, and the app's settings as `app`, with null for secrets.
+    /// JSON output has `machine`, `started`, `checks`, `restored`, `recovery_file`, `recovery_file_changed`,
+    /// `app_file`, `notes`, and the app's settings as `app`, with null for secrets.
     Setup(Box<setup::Args>),
     /// Renew certificates, save backups, end idle sessions and admit invited machines.
     ///
@@ -179,6 +179,14 @@ enum Command {
         #[arg(long, value_name = "DIR")]
         out: std::path::PathBuf,
     },
+    /// Validate the flags and variables of `gateway`, for `setup`.
+    #[command(hide = true)]
+    CheckGateway {
+        #[command(flatten)]
+        gateway: Box<gateway::Args>,
+        #[arg(long, value_enum, default_value_t)]
+        output: output::Output,
+    },
     /// Print the optimization level of this build, for benchmark reports.
     #[command(hide = true)]
     OptLevel,
@@ -225,6 +233,7 @@ fn run(command: Command) -> anyhow::Result<()> {
             std::fs::create_dir_all(&out)?;
             Ok(clap_mangen::generate_to(Cli::command(), out)?)
         }
+        Command::CheckGateway { gateway, output } => gateway.check().and_then(|()| output.print(&true, "valid")),
         Command::OptLevel => {
             println!("{}", env!("BUILT_WITH_OPT_LEVEL"));
             Ok(())

@@ -57,7 +57,7 @@ fn parent(path: &Path) -> &Path {
 
 pub fn explain(action: &str, path: &Path, error: io::Error) -> anyhow::Error {
     let advice = match error.kind() {
-        io::ErrorKind::PermissionDenied if !is_root() => "; run `kindred setup` with sudo",
+        io::ErrorKind::PermissionDenied if !is_root() => "; run the command with sudo",
         _ => "",
     };
     anyhow::anyhow!("cannot {action} {}: {error}{advice}", path.display())

@@ -66,6 +66,13 @@ pub struct Args {
     links: LinkFlags,
 }
 
+impl Args {
+    pub fn check(self) -> anyhow::Result<()> {
+        let config = self.config.into_config(self.links.link_url.clone()).map_err(Exit::usage)?;
+        self.links.into_routes(config.public_url.as_ref()).map(drop).map_err(Exit::usage)
+    }
+}
+
 /// Serves until SIGTERM or SIGINT.
 pub async fn run(args: Args) -> anyhow::Result<()> {
     let hangup = Arc::new(Notify::new());

@@ -163,7 +163,10 @@ impl Checker<'_> {
     }
 
     fn backup(&self, status: &Status) -> anyhow::Result<String> {
-        outcome(status, Task::Backup)?;
+        outcome(status, Task::Backup).map_err(|error| match error.to_string().contains("Permission denied") {
+            true => anyhow!("{error}; the agent's user must be able to enter every directory of that path"),
+            false => error,
+        })?;
         let settings = &self.deployment.shared;
         let wall_ms = status.backup.as_ref().map_or(0, |backup| backup.wall_ms);
         let is_recent = now_s().saturating_sub(wall_ms / 1_000) <= BACKUP_INTERVALS_MAX * settings.backup_interval_s;

@@ -25,6 +25,10 @@ async fn a_repeated_setup_changes_no_secret_and_keeps_edits() {
     assert_eq!(a.read("etc/kindred/compose.yaml"), compose);
 
     // What is broken does not reach the recovery file.
+    let overrides = a.read("etc/kindred/gateway.local.env");
+    std::fs::write(a.path("etc/kindred/gateway.local.env"), "KINDRED_GATEWAY_MAX_CONNECTIONS=lots").unwrap();
+    a.assert_fails("setup --no-start", 2, "gateway's settings are invalid").await;
+    std::fs::write(a.path("etc/kindred/gateway.local.env"), overrides).unwrap();
     let overrides = a.read("etc/kindred/node.local.env");
     std::fs::write(a.path("etc/kindred/node.local.env"), "KINDRED_RAFT__HEARTBEAT=soon").unwrap();
     a.assert_fails("setup --no-start", 2, "settings are invalid").await;

@@ -174,7 +174,7 @@ impl Installed<'_> {
         }
         self.owners.prepare_backups(layout, &self.deployment);
         // Settings with which no node starts would also fail a restore.
-        preflight::check_node(layout).await?;
+        preflight::check_overrides(layout).await?;
         let previous = files::read_optional(&layout.recovery_file())?;
         self.is_recovery_file_new = files::write_json(&layout.recovery_file(), &self.bundle, Access::PRIVATE)?;
         if let Some(previous) = previous.filter(|_| self.is_recovery_file_new) {

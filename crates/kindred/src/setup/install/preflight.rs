@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use kindred_cli::output::Exit;
 
 use super::service::{Service, run};
-use crate::deployment::bundle::NODE_OVERRIDES;
+use crate::deployment::bundle::{GATEWAY_OVERRIDES, NODE_OVERRIDES};
 use crate::deployment::layout::{Layout, parse_directory};
 use crate::deployment::{Deployment, MachineSettings, Port, Proxy, Supervisor, files, program};
 
@@ -91,10 +91,16 @@ pub fn check_ports(machine: &MachineSettings, running: Option<&MachineSettings>)
     Ok(())
 }
 
-/// Keeps a mistake in the operator's variables from stopping a running node.
-pub(super) async fn check_node(layout: &Layout) -> anyhow::Result<()> {
+/// Keeps a mistake in the operator's variables from stopping a running node or gateway.
+pub(super) async fn check_overrides(layout: &Layout) -> anyhow::Result<()> {
     let mut show = program::command(&["config", "show"])?;
     show.arg("--config").arg(layout.config("kindred.toml"));
     show.envs(files::read_variables(&layout.config(NODE_OVERRIDES))?);
-    program::run(&mut show).await.map(drop).context("nothing was restarted, because the node's settings are invalid")
+    program::run(&mut show).await.context("nothing was restarted, because the node's settings are invalid")?;
+    let mut check = program::command(&["check-gateway"])?;
+    for name in ["gateway.env", GATEWAY_OVERRIDES] {
+        check.envs(files::read_variables(&layout.config(name))?);
+    }
+    program::run(&mut check).await.context("nothing was restarted, because the gateway's settings are invalid")?;
+    Ok(())
 }
