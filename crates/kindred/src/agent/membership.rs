@@ -48,7 +48,7 @@ pub(super) async fn refresh(agent: &Agent, client: &Client) -> anyhow::Result<Ve
     let _in_order = agent.machine_list.lock().await;
     let own = &agent.deployment.machine;
     let certificate = authority::own_certificate(&agent.layout)?;
-    let machines = client.machines().await.rpc_context("list the machines")?;
+    let machines = client.machines().await.rpc_context("list the machines").map_err(explain_refusal)?;
     let listed = machines.iter().find(|machine| machine.certificate == certificate).context(
         "the cluster has removed this machine; to return, get an invitation and run `kindred setup join --reset`",
     )?;
@@ -58,6 +58,21 @@ pub(super) async fn refresh(agent: &Agent, client: &Client) -> anyhow::Result<Ve
         client.admit_machine(&own.name, &certificate, &address).await.rpc_context("announce the new address")?;
     }
     Ok(machines)
+}
+
+/// A removed machine can read no list, and sees only the TLS alerts of the others.
+fn explain_refusal(error: anyhow::Error) -> anyhow::Error {
+    let cause = error.to_string();
+    match ["UnknownCA", "UnknownIssuer", "CertificateUnknown", "CertificateRevoked"]
+        .iter()
+        .find(|it| cause.contains(**it))
+    {
+        Some(alert) => anyhow::anyhow!(
+            "the other machines and this one do not trust each other ({alert}); if it was removed, or the cluster was \
+             restored, get an invitation and run `kindred setup join --reset`"
+        ),
+        None => error,
+    }
 }
 
 /// A backup lists the machines of its time. None may be trusted again, because one may have been stolen since.

@@ -71,6 +71,9 @@ fn notes(Installed { layout, deployment, restored, .. }: &Installed<'_>, checks:
     if !machine.listen(Port::Gateway).ip().is_loopback() && shared.trusted_proxies.is_empty() {
         notes.push("Name your proxy with --trusted-proxy, or all users share the limits of one address.".to_owned());
     }
+    if machine.invitation.is_some() {
+        notes.push("Your app keeps its settings. Only add this machine to its KINDRED_BACKEND_URL.".to_owned());
+    }
     if shared.origins.is_empty() {
         notes.push("No web app may call the gateway yet. Allow yours with `kindred setup --origin URL`.".to_owned());
     }

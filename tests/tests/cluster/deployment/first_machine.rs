@@ -48,6 +48,10 @@ async fn a_repeated_setup_changes_no_secret_and_keeps_edits() {
     assert!(a.read("etc/kindred/gateway.env").contains("ALLOW_ORIGIN=https://app.example,"));
     assert!(!a.read("etc/kindred/kindred.toml").contains("webhooks"));
 
+    a.run(&format!("setup --no-start --backend-listen {}:8000", a.private_ip())).await;
+    let moved = a.run("setup --no-start --private-address 127.0.1.9").await;
+    assert_eq!(moved["app"]["KINDRED_BACKEND_URL"], "https://127.0.1.9:8000");
+
     a.assert_fails("setup --no-start --name b", 2, "--name cannot change").await;
     std::fs::remove_file(a.path("etc/kindred/deployment.json")).unwrap();
     a.assert_fails(&a.setup(&format!("--domain a.localhost --issuer {ISSUER}")), 3, "belongs to an existing").await;

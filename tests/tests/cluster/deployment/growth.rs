@@ -105,7 +105,7 @@ async fn an_invitation_admits_one_machine_and_ports_are_open_only_when_needed() 
         b.assert_fails(&b.setup(&join), 1, "cannot create").await;
         c.assert_fails(&c.setup(&join), 3, "another machine has used").await;
         std::fs::remove_file(b.path("var")).unwrap();
-        b.run(&b.setup(&join)).await;
+        assert_eq!(b.run(&b.setup(&join)).await["recovery_file_changed"], false);
         b.run(&b.setup(&join)).await;
         c.assert_fails(&c.setup(&join), 3, "used").await;
         assert_eq!(b.read("etc/kindred/node.local.env"), a.read("etc/kindred/node.local.env"));

@@ -106,6 +106,12 @@ impl MachineFlags {
         set(&mut machine.zone, &self.zone);
         set(&mut machine.port, &self.port);
         set(&mut machine.runs_oidc, &self.run_oidc);
+        // A listener on the private address moves with it.
+        for listen in [&mut machine.gateway_listen, &mut machine.backend_listen].into_iter().flatten() {
+            if Some(listen.ip()) == machine.private_address {
+                listen.set_ip(self.private_address.unwrap_or(listen.ip()));
+            }
+        }
         machine.private_address = self.private_address.or(machine.private_address);
         machine.gateway_listen = self.gateway_listen.or(machine.gateway_listen);
         machine.backend_listen = self.backend_listen.or(machine.backend_listen);

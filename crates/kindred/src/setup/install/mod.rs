@@ -180,6 +180,8 @@ impl Installed<'_> {
         if let Some(previous) = previous.filter(|_| self.is_recovery_file_new) {
             files::write(&layout.config("recovery.previous.json"), &previous, Access::PRIVATE)?;
         }
+        // The inviting machine's file restores this machine's cluster too.
+        self.is_recovery_file_new &= files::read_json(&layout.pending_step())? != Some(PendingStep::Join);
         if self.no_start {
             return summary::print(&self, None, output);
         }

@@ -1,6 +1,7 @@
 //! Finds what would keep the services from starting, before they are touched.
 
 use std::net::TcpListener;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use anyhow::Context as _;
@@ -38,6 +39,7 @@ pub(super) fn check(layout: &Layout, deployment: &Deployment, no_start: bool) ->
         !is_hidden(&program) && parse_directory(&program.to_string_lossy()).is_ok(),
         "the services cannot run this program where it is; install it in /usr/local/bin",
     )?;
+    require(program.metadata()?.mode() & 0o001 != 0, "the services' users may not run this program; give it mode 755")?;
     if no_start {
         return Ok(());
     }
