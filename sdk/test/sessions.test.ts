@@ -74,13 +74,17 @@ test("registration, recovery and sign-in carry the identity provider's JWT", asy
   const { publicKey, privateKey } = generateKeyPairSync('ed25519');
   const jwks = join(temporaryDirectory(), 'jwks.json');
   writeFileSync(jwks, JSON.stringify({ keys: [{ ...publicKey.export({ format: 'jwk' }), kid: 'one' }] }));
-  const [iss, aud, account, iat] = ['https://id.example', 'kindred', newAccount(), Math.floor(Date.now() / 1000)];
-  const parts = [
-    { alg: 'EdDSA', kid: 'one' },
-    { iss, aud, sub: account, iat, exp: iat + 600 },
-  ];
-  const input = parts.map((part) => Buffer.from(JSON.stringify(part)).toString('base64url')).join('.');
-  const ownerToken = `${input}.${sign(null, Buffer.from(input), privateKey).toString('base64url')}\n`;
+  const [iss, aud, account] = ['https://id.example', 'kindred', newAccount()];
+  const logIn = () => {
+    const iat = Math.floor(Date.now() / 1000);
+    const parts = [
+      { alg: 'EdDSA', kid: 'one' },
+      { iss, aud, sub: account, iat, exp: iat + 600 },
+    ];
+    const input = parts.map((part) => Buffer.from(JSON.stringify(part)).toString('base64url')).join('.');
+    return `${input}.${sign(null, Buffer.from(input), privateKey).toString('base64url')}\n`;
+  };
+  const ownerToken = logIn();
   const url = await startServer('gateway', '--jwks', jwks, '--jwt-issuer', iss, '--jwt-audience', aud);
 
   const [phone, next] = [await open('phone', { url }), await open('new phone', { url })];
@@ -94,7 +98,8 @@ test("registration, recovery and sign-in carry the identity provider's JWT", asy
   expect(await outcome).toBe('RECOVERY_ENDED');
   await phone.signOut();
   await expect(next.signIn({ account })).rejects.toMatchObject(refusal);
-  expect(await next.signIn({ account, ownerToken })).toMatchObject({ role: 'primary' });
+  // The test cluster allows joins, so the sign-out has outdated the first login.
+  expect(await next.signIn({ account, ownerToken: logIn() })).toMatchObject({ role: 'primary' });
 });
 
 test('an objection ends a recovery', async () => {

@@ -219,6 +219,7 @@ pub const ALL: &[&str] = &[
     "balancer-oscillates",
     "assigned-before-finalize",
     "idle-balancer-replans",
+    "region-unannounced",
     // client
     "token-cache-outlives-key",
     "snapshot-removes",
