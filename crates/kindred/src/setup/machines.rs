@@ -91,7 +91,10 @@ pub(super) async fn remove(layout: &Layout, name: &str, output: Output) -> anyho
     let is_decommissioned = cluster::decommission_removed(&client).await?;
     let next = match is_decommissioned {
         true => "",
-        false => "\nThe cluster now lacks a voter. Add a machine with `kindred setup invite`.",
+        false => {
+            "\nThe cluster now lacks a voter. Add a machine with `kindred setup invite`, or go on with fewer \
+                  after `kindred ctl region set REGION --voters 1 --learners 1`."
+        }
     };
     output.print(
         &json!({ "removed": name, "decommissioned": is_decommissioned }),

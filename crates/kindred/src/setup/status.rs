@@ -150,7 +150,15 @@ impl Checker<'_> {
             bail!("it is not running; see `{}`", service.log_command(self.layout, self.deployment));
         };
         let is_ready = response.status().is_success();
-        ensure!(is_ready, "it is not ready: {}", String::from_utf8_lossy(&read_body(response).await));
+        let why = String::from_utf8_lossy(&read_body(response).await).into_owned();
+        // The node's own advice would form an empty cluster, whose backups would then be the newest.
+        ensure!(
+            !why.contains("ctl init") || self.layout.pending_step().exists(),
+            "{} has no data; mount its volume, or run `kindred setup restore {} --reset`. Do not form a new cluster",
+            self.layout.node_dir().display(),
+            self.layout.recovery_file().display()
+        );
+        ensure!(is_ready, "it is not ready: {why}");
         Ok("running".to_owned())
     }
 

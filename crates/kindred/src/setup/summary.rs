@@ -31,7 +31,8 @@ pub(super) fn print(installed: &Installed<'_>, checks: Option<&[Check]>, output:
     });
 
     let mut text = checks.map_or("Wrote the files. `kindred setup` starts the services.\n".to_owned(), status::table);
-    let copy = if *is_recovery_file_new { "Copy this file off the machine now" } else { "Keep your copy of this file" };
+    let copy =
+        if *is_recovery_file_new { "Copy this file off the machine now" } else { "Keep a copy of this file elsewhere" };
     text += &format!(
         "\n{copy}. It has all secrets, and no backup can be restored without it:\n\n    {}\n\n\
          Give your app these settings. {} has them with the secrets:\n\n",

@@ -6,7 +6,7 @@ use tokio::net::TcpStream;
 
 use super::load;
 use super::machine::{Machine, enter_network};
-use crate::support::wait_for;
+use crate::support::{wait_for, wait_unready};
 
 #[tokio::test]
 async fn one_machine_becomes_three_in_two_regions_under_load_while_certificates_expire() {
@@ -147,7 +147,16 @@ async fn a_restore_in_place_keeps_the_old_data_and_the_sign_outs_since_the_backu
         a.assert_fails(&reset, 3, "still works").await;
         a.assert_fails(&format!("{reset} --backup-name {backup}"), 3, "stop the services").await;
         a.kill(&["agent", "node", "gateway"]);
-        a.run(&reset).await;
+        std::fs::remove_dir_all(a.path("var/lib/kindred")).unwrap();
+        a.spawn("node");
+        wait_unready(&format!("127.0.0.1:{}", a.port(2)), "ctl init").await;
+        a.assert_fails("setup status", 1, "has no data; mount its volume").await;
+        a.kill(&["node"]);
+        // The machine has also lost the address of a listener.
+        let settings = a.read("etc/kindred/deployment.json");
+        let settings = settings.replace(r#""backend_listen": null"#, r#""backend_listen": "192.0.2.1:8000""#);
+        std::fs::write(a.path("etc/kindred/deployment.json"), settings).unwrap();
+        a.run(&format!("{reset} --backend-listen 127.0.0.1:8000")).await;
         a.start().await;
 
         let client = a.client();

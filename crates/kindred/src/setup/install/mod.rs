@@ -147,7 +147,9 @@ impl<'a> Installer<'a> {
             Supervisor::Systemd => systemd::disable(&Service::ALL)?,
             Supervisor::Compose => compose::run(self.layout, &["down"])?,
         }
-        preflight::check_ports(&existing.machine, None).map_err(|_| Exit::refused("stop the services before --reset"))
+        // Only the loopback ports, because the machine may have lost its other addresses.
+        let internal = MachineSettings { gateway_listen: None, backend_listen: None, ..existing.machine.clone() };
+        preflight::check_ports(&internal, None).map_err(|_| Exit::refused("stop the services before --reset"))
     }
 }
 
