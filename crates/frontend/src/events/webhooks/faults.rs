@@ -98,6 +98,20 @@ impl FaultAnnouncer {
         events
     }
 
+    /// Gives an event from before a recovery a number that has never been used. Returns `None` for a later event.
+    pub(super) fn renumber(&mut self, event: &Event) -> Option<Event> {
+        let (kind, fault): (fn(EventFault) -> Kind, _) = match event.kind.clone()? {
+            _ if event.sequence > self.sequence_base => return None,
+            Kind::FaultStarted(fault) => (Kind::FaultStarted, fault),
+            Kind::FaultUpdated(fault) => (Kind::FaultUpdated, fault),
+            Kind::FaultEnded(fault) => (Kind::FaultEnded, fault),
+            _ => return None,
+        };
+        let told = self.announced.faults.entry(fault.id.clone()).or_default();
+        told.sequence = told.sequence.max(self.sequence_base) + 1;
+        Some(events::fault(kind, fault, told.sequence, event.wall_ms))
+    }
+
     fn is_new(&self, record: &Fault, now: Now) -> bool {
         match self.announced.faults.get(&record.id) {
             // A record that counted as lost can return when a partition heals.

@@ -154,13 +154,13 @@ impl WebhookSender {
     ) -> Result<(EndpointState<'a>, EventReader), Failure> {
         let mut cursor = Cursor::stored_in(stored).unwrap_or_else(|| Cursor::at(self.started_ms, self.router.shards()));
         let mut state = EndpointState::new(endpoint, stored, cursor.clone());
-        if stored.held.last_number > 0 {
-            for (number, delivery) in held::read_all(&self.metadata, endpoint.name()).await? {
-                state.queue.push(number, delivery, None, self.now());
-            }
-        }
         let registry_version = self.metadata.registry().await?.version;
         state.announcer = FaultAnnouncer::resume(&stored.faults, incarnation::initial(0, registry_version));
+        if stored.held.last_number > 0 {
+            for (number, delivery) in held::read_all(&self.metadata, endpoint.name()).await? {
+                state.on_held(number, delivery, self.now());
+            }
+        }
         let gap = cursor.enter(incarnation::of(registry_version), self.env.clock.wall_ms());
         mutant!(let gap = gap.filter(|_| !crate::mutants::webhook_hides_restore()));
         state.on_read(Vec::from_iter(gap), &[], &cursor, self.now());

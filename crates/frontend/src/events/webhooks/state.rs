@@ -63,6 +63,20 @@ impl<'a> EndpointState<'a> {
         self.queue.has_room() && self.checkpoint.has_room()
     }
 
+    /// Takes over an event that an earlier sender has stored.
+    pub(super) fn on_held(&mut self, number: u64, delivery: Delivery, now: Now) {
+        // A recovery can revive an entry that was never committed, whose sequence number has since gone to another
+        // event. Only a recorded attempt shows that an event was committed.
+        let untried = delivery.fault.as_deref().filter(|_| delivery.failures == 0);
+        match untried.and_then(|event| self.announcer.renumber(event)) {
+            Some(event) => {
+                self.queue.changed.insert(number);
+                self.fault_events.push(event);
+            }
+            None => self.queue.push(number, delivery, None, now),
+        }
+    }
+
     /// `origins` has the shard and batch of each event that is not a gap.
     pub(super) fn on_read(&mut self, events: Vec<Event>, origins: &[(ShardId, u64)], after: &Cursor, now: Now) {
         let mut origins = origins.iter().copied();

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kindred_core::account::event_log::WebhookProgress;
+use kindred_wire::convert::events;
 use kindred_wire::pb::events::v1::Event;
 use kindred_wire::pb::events::v1::event::Kind;
 use kindred_wire::shards::BoxFuture;
@@ -12,6 +13,7 @@ use prost::Message as _;
 use super::checkpoint::Checkpoint;
 use super::endpoint::FailureKind::{self, Error, Gone, Refused, Unavailable};
 use super::endpoint::{DeliveryFailure, WebhookEndpoint};
+use super::faults::FaultAnnouncer;
 use super::held::Delivery;
 use super::queue::{DeliveryQueue, Now};
 use super::state::EndpointState;
@@ -168,6 +170,24 @@ fn an_event_that_the_endpoint_does_not_want_also_supersedes_a_deletion() {
     let linked = Event { account: "a".into(), kind: Some(Kind::SessionLinked(Default::default())), ..Event::default() };
     state.on_read(vec![linked], &[], &Cursor::default(), now);
     assert_eq!(state.queue.take_due(RETENTION_MS), [0; 0]);
+}
+
+#[test]
+fn a_recovery_renumbers_the_fault_events_that_may_never_have_been_committed() {
+    let mut stored = WebhookProgress::default();
+    stored.held.last_number = 3;
+    let mut state = EndpointState::new(&OnlyDeletions, &stored, Cursor::default());
+    state.announcer = FaultAnnouncer::resume(&[], 1_000);
+    let now = Now { monotonic_ms: 0, wall_ms: 0 };
+    for (number, failures) in [(1, 1), (2, 0), (3, 0)] {
+        let mut delivery = Delivery::of_fault(&events::fault(Kind::FaultUpdated, Default::default(), number, 0));
+        delivery.failures = failures;
+        state.on_held(number, delivery, now);
+    }
+    assert_eq!(Vec::from_iter(state.queue.pending.keys()), [&1], "the others wait until they are stored");
+    let sequence = |record: Vec<u8>| Delivery::decode(&record[..]).unwrap().fault.map(|event| event.sequence);
+    let changes = state.progress(true, 0).1.into_iter().map(|(number, record)| (number, sequence(record)));
+    assert_eq!(Vec::from_iter(changes), [(2, None), (3, None), (4, Some(1_001)), (5, Some(1_002))]);
 }
 
 #[test]
