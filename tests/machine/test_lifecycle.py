@@ -262,3 +262,30 @@ def test_three_machines_tolerate_the_loss_of_one(environment: Environment, secon
     accounts["dave"] = environment.browse(environment.machines["fourth"], "link", "dave")
     second.boot()
     check_sessions(environment, second, accounts)
+
+
+def test_a_removed_machine_says_so_and_delays_no_setup(environment: Environment, second: Machine) -> None:
+    second.kindred("setup remove fourth")
+    fourth = environment.machines["fourth"]
+    wait_for("the explanation", lambda: "setup join --reset" in fourth.run("kindred setup status || true"))
+    fourth.kill()
+    wait_for("the loss to show", lambda: '"degraded"' in second.run("kindred ctl status --output json || true"))
+    checks = second.kindred("setup --origin https://app.example.test,https://shop.example.test")["checks"]
+    assert [check["name"] for check in checks if not check["ok"]] == ["cluster"]
+
+
+def test_a_lone_survivor_becomes_healthy(environment: Environment, second: Machine, accounts: Accounts) -> None:
+    environment.machines["third"].kill()
+    second.run("systemctl stop kindred")
+    recover = "runuser -u kindred -- kindred recover --config /etc/kindred/kindred.toml"
+    [confirmation] = set(re.findall(r"--accept-loss [\w-]+", second.run(f"{recover} 2>&1 || true")))
+    second.run(f"{recover} {confirmation}; systemctl start kindred")
+    wait_for("the node", lambda: "third" in second.run("kindred setup status || true").rpartition("recovery_file")[2])
+    second.kindred("setup remove third")
+    check_sessions(environment, second, accounts)
+
+
+def test_an_interrupted_setup_still_asks_for_a_copy(second: Machine) -> None:
+    second.run("! kindred setup --backup-keep 50 >/dev/full")
+    assert second.kindred("setup")["recovery_file_changed"]
+    assert not second.kindred("setup")["recovery_file_changed"]

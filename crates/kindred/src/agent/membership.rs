@@ -85,13 +85,7 @@ async fn take_over(Agent { layout, deployment, .. }: &Agent, client: &Client) ->
     }
     let address = deployment.machine.advertised(Port::Client).to_string();
     client.admit_machine(&deployment.machine.name, &certificate, &address).await.rpc_context("admit this machine")?;
-    for region in client.topology().await.rpc_context("list the regions")?.regions {
-        if region.is_confined {
-            tracing::warn!(region = region.region, "the region is no longer confined, because one machine holds all");
-            client.set_replica_policy(&region.region, region.learners, false).await.rpc_context("free a region")?;
-        }
-        client.set_region_policy(&region.region, region.survives(), 1).await.rpc_context("choose one voter")?;
-    }
+    cluster::choose_one_voter(client).await?;
     cluster::decommission_removed(client).await?;
     crate::probe::register(&cluster::connect(layout, Role::Gateway)?, &layout.config(PROBE_KEY)).await
 }

@@ -33,7 +33,11 @@ pub(super) enum Command {
     /// Devices renew the tokens that it signed, and QR codes currently on screen are replaced. No session ends.
     Retire {
         /// Key name, as printed by `list`.
-        key: String,
+        #[arg(required_unless_present = "all")]
+        key: Option<String>,
+        /// Retire every key of every region, as after the theft of a machine.
+        #[arg(long, conflicts_with = "key")]
+        all: bool,
     },
 }
 
@@ -77,7 +81,14 @@ pub(super) async fn run(client: &Client, command: Command, output: Output) -> an
                 keys = client.rotate_region_key(&name, now).await.rpc_context("rotate")?;
             }
         }
-        Command::Retire { key } => {
+        Command::Retire { key: None, .. } => {
+            // Active keys go last, so that no compromised key takes their place.
+            keys.sort_by_key(|key| key.state() == KeyState::Active);
+            for key in keys.clone() {
+                keys = client.retire_region_key(&key.name).await.rpc_context("retire")?;
+            }
+        }
+        Command::Retire { key: Some(key), .. } => {
             if !keys.iter().any(|known| known.name == key) {
                 return Err(Exit::usage(format!(
                     "unknown key `{key}`; expected {}",

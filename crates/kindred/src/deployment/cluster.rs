@@ -55,6 +55,18 @@ pub fn save_addresses(
     files::write(&layout.addresses(), &(all.join("\n") + "\n"), Access::PUBLIC).map(drop)
 }
 
+/// Gives every region the policy of a cluster that has one machine.
+pub async fn choose_one_voter(client: &Client) -> anyhow::Result<()> {
+    for region in client.topology().await.rpc_context("list the regions")?.regions {
+        if region.is_confined {
+            eprintln!("kindred: warning: {} is no longer confined, because one machine holds all", region.region);
+            client.set_replica_policy(&region.region, region.learners, false).await.rpc_context("free a region")?;
+        }
+        client.set_region_policy(&region.region, region.survives(), 1).await.rpc_context("choose one voter")?;
+    }
+    Ok(())
+}
+
 /// Decommissions the nodes of removed machines. Returns false if one must stay listed until it has a replacement.
 pub async fn decommission_removed(client: &Client) -> anyhow::Result<bool> {
     // In this order, because a machine is admitted before its node registers.

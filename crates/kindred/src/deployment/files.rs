@@ -89,7 +89,11 @@ pub fn write(path: &Path, text: &str, access: Access) -> anyhow::Result<bool> {
 }
 
 pub fn write_json(path: &Path, value: &impl Serialize, access: Access) -> anyhow::Result<bool> {
-    write(path, &(serde_json::to_string_pretty(value)? + "\n"), access)
+    write(path, &to_json(value)?, access)
+}
+
+pub fn to_json(value: &impl Serialize) -> anyhow::Result<String> {
+    Ok(serde_json::to_string_pretty(value)? + "\n")
 }
 
 pub fn remove(path: &Path) -> anyhow::Result<()> {
@@ -116,7 +120,10 @@ pub fn read_json<T: DeserializeOwned>(path: &Path) -> anyhow::Result<Option<T>> 
     let damaged = |error: serde_json::Error| {
         anyhow::anyhow!("{} is damaged or is another kind of file (line {})", path.display(), error.line())
     };
-    read_optional(path)?.map(|text| serde_json::from_str(&text).map_err(damaged)).transpose()
+    // A copy from a web page or a note may have no-break spaces.
+    let parse =
+        |text: String| serde_json::from_str(&text).or_else(|_| serde_json::from_str(&text.replace('\u{a0}', " ")));
+    read_optional(path)?.map(|text| parse(text).map_err(damaged)).transpose()
 }
 
 /// Reads lines of `NAME=VALUE`, with optional quotes and `export`.

@@ -45,6 +45,11 @@ impl Layout {
         self.config("recovery.json")
     }
 
+    /// Exists from a change of the recovery file until setup has said to copy it.
+    pub fn recovery_reminder(&self) -> PathBuf {
+        self.config("recovery.changed")
+    }
+
     pub fn machine_key(&self) -> PathBuf {
         self.config("secrets/machine.key")
     }

@@ -88,12 +88,15 @@ pub(super) async fn remove(layout: &Layout, name: &str, output: Output) -> anyho
     let own = Deployment::load(layout)?.machine;
     let client = cluster::connect(layout, Role::Operator)?;
     refuse(&client, &own, name).await?;
+    if client.machines().await.rpc_context("list the machines")?.len() == 1 {
+        cluster::choose_one_voter(&client).await?;
+    }
     let is_decommissioned = cluster::decommission_removed(&client).await?;
     let next = match is_decommissioned {
         true => "",
         false => {
             "\nThe cluster now lacks a voter. Add a machine with `kindred setup invite`, or go on with fewer \
-                  after `kindred ctl region set REGION --voters 1 --learners 1`."
+             after `kindred ctl region set REGION --voters 1 --learners 1`."
         }
     };
     output.print(

@@ -125,7 +125,8 @@ async fn choose(layout: &Layout, bundle: &Bundle, name: Option<&str>) -> anyhow:
     for newest in named.filter(|backup| clusters.insert(&backup.cluster)) {
         let mut verify = backup::command(layout, bundle, "verify")?;
         if let Err(error) = program::run(verify.args(["--name", &newest.name, "--backup-key"]).arg(key.path())).await {
-            failures.push(format!("{}: {error}", newest.name));
+            // The error names the backup. Its advice is about the flags of the other command.
+            failures.extend(error.to_string().split("; ").next().map(str::to_owned));
             continue;
         }
         let successor = all.iter().find(|it| it.cluster == newest.cluster && it.incarnation > newest.incarnation);

@@ -1,5 +1,6 @@
 //! `kindred setup status` and `kindred setup backup`, and the wait at the end of every setup.
 
+use std::net::TcpListener;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
@@ -27,6 +28,7 @@ const PUBLIC_URL_TIMEOUT: Duration = Duration::from_secs(30);
 const BACKUP_INTERVALS_MAX: u64 = 3;
 /// The check that depends on DNS and on the proxy, which may be set up afterwards.
 pub(super) const PUBLIC_URL: &str = "public_url";
+pub(super) const CLUSTER: &str = "cluster";
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -57,7 +59,7 @@ pub(super) async fn run(layout: &Layout, args: &Args, output: Output) -> anyhow:
     let deployment = Deployment::load(layout)?;
     // For its advice about sudo.
     Status::read(layout)?;
-    let checks = Checker { layout, deployment: &deployment }.all(args.wait).await;
+    let checks = Checker { layout, deployment: &deployment }.all(|_| args.wait).await;
     let listed = async { cluster::connect(layout, Role::Operator).ok()?.machines().await.ok() };
     let machines = timeout(REQUEST_TIMEOUT, listed).await.ok().flatten().unwrap_or_default();
     let mut text = table(&checks);
@@ -107,17 +109,22 @@ pub(super) struct Checker<'a> {
 }
 
 impl Checker<'_> {
-    pub(super) async fn all(&self, waits: bool) -> Vec<Check> {
-        let mut checks = until_passed(waits.then_some(START_TIMEOUT), async || self.private().await).await;
+    /// Repeats the checks for a while, until those pass that `is_awaited` selects.
+    pub(super) async fn all(&self, is_awaited: impl Fn(&Check) -> bool) -> Vec<Check> {
+        let mut checks = until_passed(START_TIMEOUT, &is_awaited, async || self.private().await).await;
         let public = async || vec![Check::new(PUBLIC_URL, self.public_url().await)];
-        let waits = waits && checks.iter().all(|check| check.ok);
-        checks.extend(until_passed(waits.then_some(PUBLIC_URL_TIMEOUT), public).await);
+        let is_started = checks.iter().all(|check| check.ok || !is_awaited(check));
+        checks.extend(until_passed(PUBLIC_URL_TIMEOUT, |check| is_started && is_awaited(check), public).await);
         checks.push(Check::new("recovery_file", self.recovery_file()));
         checks
     }
 
     async fn private(&self) -> Vec<Check> {
         let mut checks = Vec::new();
+        if let Some(lost) = self.deployment.machine.private_address.filter(|ip| TcpListener::bind((*ip, 0)).is_err()) {
+            let cause = anyhow!("this machine no longer has {lost}; run `kindred setup --private-address IP`");
+            checks.push(Check::new("private_address", Err(cause)));
+        }
         match http_client(None) {
             Ok(http) => {
                 for service in Service::of(self.deployment) {
@@ -131,7 +138,7 @@ impl Checker<'_> {
         let task = |task: Task, detail: &str| Check::new(task.name(), outcome(&status, task).map(|()| detail.into()));
         checks.push(task(Task::Certificates, "renewed on schedule"));
         checks.push(task(Task::Machines, "this machine is a member"));
-        checks.push(Check::new("cluster", self.cluster().await));
+        checks.push(Check::new(CLUSTER, self.cluster().await));
         checks.push(Check::new(Task::Backup.name(), self.backup(&status)));
         let has_failed = |it: &Task| status.outcome(*it).is_some_and(|outcome| outcome.is_err());
         checks.extend([Task::Invitations, Task::IdleSweep].into_iter().filter(has_failed).map(|it| task(it, "")));
@@ -160,6 +167,12 @@ impl Checker<'_> {
         );
         ensure!(is_ready, "it is not ready: {why}");
         Ok("running".to_owned())
+    }
+
+    /// Whether the cluster serves, but has a problem such as a lost machine.
+    pub(super) async fn is_degraded(&self) -> bool {
+        let Ok(mut status) = program::ctl(self.layout, &["status", "--timeout", "3s"]) else { return false };
+        program::report(&mut status).await.is_ok_and(|report| report["status"] == "degraded")
     }
 
     async fn cluster(&self) -> anyhow::Result<String> {
@@ -204,13 +217,17 @@ impl Checker<'_> {
     }
 }
 
-async fn until_passed(limit: Option<Duration>, run: impl AsyncFn() -> Vec<Check>) -> Vec<Check> {
+async fn until_passed(
+    limit: Duration,
+    is_awaited: impl Fn(&Check) -> bool,
+    run: impl AsyncFn() -> Vec<Check>,
+) -> Vec<Check> {
     let started = Instant::now();
     let mut shown = String::new();
     loop {
         let checks = run().await;
-        let has_time = limit.is_some_and(|limit| started.elapsed() < limit);
-        let Some(failed) = checks.iter().find(|check| has_time && !check.ok) else { return checks };
+        let has_time = started.elapsed() < limit;
+        let Some(failed) = checks.iter().find(|it| has_time && !it.ok && is_awaited(it)) else { return checks };
         // A normal start passes through failures that would only alarm.
         if started.elapsed() > PUBLIC_URL_TIMEOUT / 2 && shown != failed.detail {
             eprintln!("Waiting for {}: {}", failed.name, failed.detail);

@@ -9,10 +9,11 @@ use serde_json::json;
 
 use super::install::{Installed, Service, configuration};
 use super::status::{self, Check};
-use crate::deployment::{Deployment, Port, Proxy, cluster};
+use crate::deployment::{Deployment, Port, Proxy, cluster, files};
 
 pub(super) fn print(installed: &Installed<'_>, checks: Option<&[Check]>, output: Output) -> anyhow::Result<()> {
-    let Installed { layout, deployment, bundle, restored, is_recovery_file_new, .. } = installed;
+    let Installed { layout, deployment, bundle, restored, .. } = installed;
+    let is_recovery_file_new = layout.recovery_reminder().exists();
     // Setup's output often ends up in the logs of cloud-init or CI.
     let app = configuration::app_variables(layout, deployment, bundle)?.into_iter();
     let app: Vec<_> = app.map(|(name, value)| (name, Some(value).filter(|_| !is_secret(name)))).collect();
@@ -32,7 +33,7 @@ pub(super) fn print(installed: &Installed<'_>, checks: Option<&[Check]>, output:
 
     let mut text = checks.map_or("Wrote the files. `kindred setup` starts the services.\n".to_owned(), status::table);
     let copy =
-        if *is_recovery_file_new { "Copy this file off the machine now" } else { "Keep a copy of this file elsewhere" };
+        if is_recovery_file_new { "Copy this file off the machine now" } else { "Keep a copy of this file elsewhere" };
     text += &format!(
         "\n{copy}. It has all secrets, and no backup can be restored without it:\n\n    {}\n\n\
          Give your app these settings. {} has them with the secrets:\n\n",
@@ -45,7 +46,8 @@ pub(super) fn print(installed: &Installed<'_>, checks: Option<&[Check]>, output:
     let settings = &deployment.shared;
     text += &format!("\nLogins need the issuer {} and the audience {}.\n", settings.issuer, settings.audience);
     notes.iter().for_each(|note| text += &format!("\n- {note}"));
-    output.print(&value, text.trim_end())
+    output.print(&value, text.trim_end())?;
+    files::remove(&layout.recovery_reminder())
 }
 
 fn is_secret(variable: &str) -> bool {

@@ -15,7 +15,7 @@ async fn one_machine_becomes_three_in_two_regions_under_load_while_certificates_
         let [mut a, mut b, mut c] = [Machine::new("a", 1), Machine::new("b", 2), Machine::new("c", 3)];
         a.create("--certificate-lifetime 1m").await;
         let first_recovery_file = a.path("kept.json");
-        std::fs::copy(a.path("etc/kindred/recovery.json"), &first_recovery_file).unwrap();
+        std::fs::write(&first_recovery_file, a.read("etc/kindred/recovery.json").replace(' ', "\u{a0}")).unwrap();
         a.start().await;
         let users = TestUsers::new(&a.client()).await.unwrap();
 
@@ -56,6 +56,10 @@ async fn one_machine_becomes_three_in_two_regions_under_load_while_certificates_
         load::assert_valid(&replacement.client(), &devices).await;
         assert!(stolen().cluster().await.is_err());
         assert_eq!(replacement.read("etc/kindred/ca.pem"), a.read("etc/kindred/ca.pem"));
+        let stolen_keys = b.run("ctl keys list").await;
+        let new_keys = b.run("ctl keys retire --all").await.to_string();
+        assert!(stolen_keys["keys"].as_array().unwrap().iter().all(|it| !new_keys.contains(&it["key"].to_string())));
+        c.probe().await;
 
         // All are lost. The backup lists the stolen machine, and the recovery file knows one region.
         drop((b, replacement));
@@ -142,7 +146,7 @@ async fn a_restore_in_place_keeps_the_old_data_and_the_sign_outs_since_the_backu
         stranger.create("").await;
         let restore = |of: &Machine| format!("restore {}", of.path("etc/kindred/recovery.json").display());
         a.assert_fails(&a.setup(&restore(&a)), 3, "add --reset").await;
-        a.assert_fails(&a.setup(&format!("{} --reset", restore(&stranger))), 3, "no backup could be verified").await;
+        a.assert_fails(&a.setup(&format!("{} --reset", restore(&stranger))), 3, "altered); use the latest").await;
         let reset = a.setup(&format!("{} --reset", restore(&a)));
         a.assert_fails(&reset, 3, "still works").await;
         a.assert_fails(&format!("{reset} --backup-name {backup}"), 3, "stop the services").await;
@@ -150,12 +154,13 @@ async fn a_restore_in_place_keeps_the_old_data_and_the_sign_outs_since_the_backu
         std::fs::remove_dir_all(a.path("var/lib/kindred")).unwrap();
         a.spawn("node");
         wait_unready(&format!("127.0.0.1:{}", a.port(2)), "ctl init").await;
-        a.assert_fails("setup status", 1, "has no data; mount its volume").await;
-        a.kill(&["node"]);
-        // The machine has also lost the address of a listener.
-        let settings = a.read("etc/kindred/deployment.json");
+        // The machine has also lost its address.
+        let settings = a.read("etc/kindred/deployment.json").replace(&a.private_ip(), "192.0.2.1");
         let settings = settings.replace(r#""backend_listen": null"#, r#""backend_listen": "192.0.2.1:8000""#);
         std::fs::write(a.path("etc/kindred/deployment.json"), settings).unwrap();
+        let status = a.try_run("setup status").await.1.to_string();
+        assert!(status.contains("has no data; mount") && status.contains("no longer has 192.0.2.1"), "{status}");
+        a.kill(&["node"]);
         a.run(&format!("{reset} --backend-listen 127.0.0.1:8000")).await;
         a.start().await;
 

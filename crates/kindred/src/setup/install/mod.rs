@@ -21,7 +21,7 @@ use self::generated::Generated;
 use self::identity::NewIdentity;
 use self::owners::Owners;
 pub(super) use self::service::Service;
-use super::status::{Checker, PUBLIC_URL};
+use super::status::{CLUSTER, Check, Checker, PUBLIC_URL};
 use super::summary;
 use crate::deployment::bundle::{self, Bundle};
 use crate::deployment::files::{self, Access};
@@ -44,7 +44,6 @@ pub(super) struct Installed<'a> {
     pub(super) deployment: Deployment,
     pub(super) bundle: Bundle,
     pub(super) restored: Option<Backup>,
-    pub(super) is_recovery_file_new: bool,
     owners: Owners,
     generated: Generated,
     no_start: bool,
@@ -128,16 +127,7 @@ impl<'a> Installer<'a> {
             Supervisor::Systemd => systemd::write(layout, &deployment, &mut generated)?,
             Supervisor::Compose => compose::write(layout, &deployment, &owners, &mut generated)?,
         }
-        Ok(Installed {
-            layout,
-            deployment,
-            bundle,
-            restored: None,
-            is_recovery_file_new: false,
-            owners,
-            generated,
-            no_start,
-        })
+        Ok(Installed { layout, deployment, bundle, restored: None, owners, generated, no_start })
     }
 
     fn stop(&self) -> anyhow::Result<()> {
@@ -177,29 +167,44 @@ impl Installed<'_> {
         self.owners.prepare_backups(layout, &self.deployment);
         // Settings with which no node starts would also fail a restore.
         preflight::check_overrides(layout).await?;
-        let previous = files::read_optional(&layout.recovery_file())?;
-        self.is_recovery_file_new = files::write_json(&layout.recovery_file(), &self.bundle, Access::PRIVATE)?;
-        if let Some(previous) = previous.filter(|_| self.is_recovery_file_new) {
-            files::write(&layout.config("recovery.previous.json"), &previous, Access::PRIVATE)?;
-        }
-        // The inviting machine's file restores this machine's cluster too.
-        self.is_recovery_file_new &= files::read_json(&layout.pending_step())? != Some(PendingStep::Join);
+        self.save_recovery_file()?;
         if self.no_start {
             return summary::print(&self, None, output);
         }
+        let checker = Checker { layout, deployment: &self.deployment };
+        // No change of settings brings back another machine.
+        let was_degraded = !layout.pending_step().exists() && checker.is_degraded().await;
+        let is_awaited = |check: &Check| !(was_degraded && check.name == CLUSTER);
         eprintln!("Starting the services.");
         match self.deployment.shared.supervisor {
             Supervisor::Systemd => systemd::start(layout, &self.deployment, &mut self.generated)?,
             Supervisor::Compose => compose::run(layout, &["up", "--detach", "--remove-orphans"])?,
         }
-        let checks = Checker { layout, deployment: &self.deployment }.all(true).await;
+        let checks = checker.all(is_awaited).await;
         summary::print(&self, Some(&checks), output)?;
-        match checks.iter().find(|check| !check.ok && check.name != PUBLIC_URL) {
+        match checks.iter().find(|check| !check.ok && is_awaited(check) && check.name != PUBLIC_URL) {
             Some(failed) => Err(Exit::failed(format!(
                 "the machine is set up, but the check `{}` fails; `kindred setup status` repeats it",
                 failed.name
             ))),
             None => Ok(()),
         }
+    }
+
+    fn save_recovery_file(&self) -> anyhow::Result<()> {
+        let layout = self.layout;
+        let text = files::to_json(&self.bundle)?;
+        let previous = files::read_optional(&layout.recovery_file())?;
+        if previous.as_ref() == Some(&text) {
+            return Ok(());
+        }
+        // The inviting machine's file restores this machine's cluster too.
+        if files::read_json(&layout.pending_step())? != Some(PendingStep::Join) {
+            files::write(&layout.recovery_reminder(), "", Access::PRIVATE)?;
+        }
+        if let Some(previous) = previous {
+            files::write(&layout.config("recovery.previous.json"), &previous, Access::PRIVATE)?;
+        }
+        files::write(&layout.recovery_file(), &text, Access::PRIVATE).map(drop)
     }
 }
