@@ -16,6 +16,7 @@ use tokio_rustls::TlsAcceptor;
 use crate::TlsFiles;
 
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
+const EXPIRED_RELOAD_INTERVAL: Duration = Duration::from_millis(500);
 
 pub struct ServerTls {
     /// Names the listener in logs and metrics.
@@ -55,7 +56,8 @@ impl ServerTls {
                 metrics::gauge!(LISTENER_EXPIRY, "listener" => listener).set(expiry.not_after as f64);
                 metrics::gauge!(LISTENER_EXPIRING, "listener" => listener).set(f64::from(u8::from(expiry.is_due)));
             }
-            let _ = timeout(RELOAD_INTERVAL, trigger.notified()).await;
+            let not_after = self.expiry().map_or(u64::MAX, |expiry| expiry.not_after);
+            let _ = timeout(reload_delay(not_after, UnixTime::now().as_secs()), trigger.notified()).await;
             let error = match read(&self.files) {
                 Ok(loaded) if loaded.chain == self.current.load().chain => None,
                 Ok(loaded) => {
@@ -76,6 +78,11 @@ impl ServerTls {
     }
 }
 
+/// No handshake succeeds with an expired certificate, so its successor must not wait for the usual interval.
+fn reload_delay(not_after_s: u64, now_s: u64) -> Duration {
+    Duration::from_secs(not_after_s.saturating_sub(now_s + 1)).clamp(EXPIRED_RELOAD_INTERVAL, RELOAD_INTERVAL)
+}
+
 fn read(files: &TlsFiles) -> Result<Loaded, Error> {
     let (chain, key) = read_key_pair(&files.certificate, &files.key)?;
     let mut config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
@@ -84,4 +91,14 @@ fn read(files: &TlsFiles) -> Result<Loaded, Error> {
         .map_err(|why| Error::Pair { certificate: files.certificate.clone(), key: files.key.clone(), why })?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(Loaded { chain, config: Arc::new(config) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_are_read_again_before_the_certificate_expires_and_often_afterwards() {
+        assert_eq!([10, 97, 100, 900].map(|now_s| reload_delay(100, now_s).as_millis()), [5_000, 2_000, 500, 500]);
+    }
 }

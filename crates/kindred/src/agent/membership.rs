@@ -15,8 +15,9 @@ use crate::deployment::files::{self, Access};
 use crate::deployment::{PendingStep, Port, authority, cluster, program};
 
 pub(super) async fn follow(agent: &Agent) {
+    let mut alert = None;
     loop {
-        let has_passed = agent.status.record(Task::Machines, round(agent).await);
+        let has_passed = agent.status.record(Task::Machines, explain_refusal(round(agent).await, &mut alert));
         sleep(if has_passed { 2 * TICK } else { TICK }).await;
     }
 }
@@ -48,7 +49,7 @@ pub(super) async fn refresh(agent: &Agent, client: &Client) -> anyhow::Result<Ve
     let _in_order = agent.machine_list.lock().await;
     let own = &agent.deployment.machine;
     let certificate = authority::own_certificate(&agent.layout)?;
-    let machines = client.machines().await.rpc_context("list the machines").map_err(explain_refusal)?;
+    let machines = client.machines().await.rpc_context("list the machines")?;
     let listed = machines.iter().find(|machine| machine.certificate == certificate).context(
         "the cluster has removed this machine; to return, get an invitation and run `kindred setup join --reset`",
     )?;
@@ -60,19 +61,18 @@ pub(super) async fn refresh(agent: &Agent, client: &Client) -> anyhow::Result<Ve
     Ok(machines)
 }
 
-/// A removed machine can read no list, and sees only the TLS alerts of the others.
-fn explain_refusal(error: anyhow::Error) -> anyhow::Error {
-    let cause = error.to_string();
-    match ["UnknownCA", "UnknownIssuer", "CertificateUnknown", "CertificateRevoked"]
-        .iter()
-        .find(|it| cause.contains(**it))
-    {
-        Some(alert) => anyhow::anyhow!(
-            "the other machines and this one do not trust each other ({alert}); if it was removed, or the cluster was \
-             restored, get an invitation and run `kindred setup join --reset`"
-        ),
-        None => error,
-    }
+/// A removed machine can read no list, and sees only the TLS alerts of the others. Their connections often close before
+/// the alert is read, so `alert` keeps it until a round succeeds.
+fn explain_refusal(result: anyhow::Result<()>, alert: &mut Option<&'static str>) -> anyhow::Result<()> {
+    *alert = result.as_ref().err().map(ToString::to_string).and_then(|cause| {
+        let alerts = ["UnknownCA", "UnknownIssuer", "CertificateUnknown", "CertificateRevoked"];
+        alerts.into_iter().find(|it| cause.contains(it)).or(*alert)
+    });
+    let Some(alert) = alert else { return result };
+    bail!(
+        "the other machines and this one do not trust each other ({alert}); if it was removed, or the cluster was \
+         restored, get an invitation and run `kindred setup join --reset`"
+    )
 }
 
 /// A backup lists the machines of its time. None may be trusted again, because one may have been stolen since.
@@ -108,4 +108,19 @@ async fn finish_join(agent: &Agent, client: &Client, machines: &[Machine]) -> an
         }
     }
     cluster::decommission_removed(client).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_explains_later_errors_until_a_round_succeeds() {
+        let mut alert = None;
+        let explained = [Err("alert: UnknownCA"), Err("broken pipe"), Ok(()), Err("broken pipe")].map(|round| {
+            let result = explain_refusal(round.map_err(anyhow::Error::msg), &mut alert);
+            result.is_err_and(|error| error.to_string().contains("--reset"))
+        });
+        assert_eq!(explained, [true, true, false, false]);
+    }
 }

@@ -87,6 +87,10 @@ pub(super) async fn run(client: &Client, command: Command, output: Output) -> an
             for key in keys.clone() {
                 keys = client.retire_region_key(&key.name).await.rpc_context("retire")?;
             }
+            if output == Output::Table {
+                println!("Retired all keys. Their successors appear in `kindred ctl keys list` within seconds.");
+                return Ok(());
+            }
         }
         Command::Retire { key: Some(key), .. } => {
             if !keys.iter().any(|known| known.name == key) {

@@ -143,8 +143,8 @@ async fn choose(layout: &Layout, bundle: &Bundle, name: Option<&str>) -> anyhow:
         (true, None) => format!("{location} has no backups; {advice}"),
         (true, Some(name)) => format!("{location} has no backup {name:?}; `kindred ctl backup list` prints the names"),
         (false, _) => format!(
-            "no backup could be verified ({}); use the latest recovery file, or choose an older backup with \
-             --backup-name",
+            "no backup could be verified ({}); use the latest recovery file of the deployment that saved them, or \
+             choose an older backup with --backup-name",
             failures.join("; ")
         ),
     }))

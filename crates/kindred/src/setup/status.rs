@@ -28,7 +28,6 @@ const PUBLIC_URL_TIMEOUT: Duration = Duration::from_secs(30);
 const BACKUP_INTERVALS_MAX: u64 = 3;
 /// The check that depends on DNS and on the proxy, which may be set up afterwards.
 pub(super) const PUBLIC_URL: &str = "public_url";
-pub(super) const CLUSTER: &str = "cluster";
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -42,11 +41,19 @@ pub(super) struct Check {
     pub(super) name: &'static str,
     pub(super) ok: bool,
     detail: String,
+    /// The cluster serves, but has a problem such as a lost machine.
+    #[serde(skip)]
+    pub(super) is_degraded: bool,
 }
 
 impl Check {
     fn new(name: &'static str, result: anyhow::Result<String>) -> Self {
-        Self { name, ok: result.is_ok(), detail: printable(&result.unwrap_or_else(|error| format!("{error:#}"))) }
+        Self {
+            name,
+            ok: result.is_ok(),
+            detail: printable(&result.unwrap_or_else(|error| format!("{error:#}"))),
+            is_degraded: false,
+        }
     }
 }
 
@@ -138,7 +145,7 @@ impl Checker<'_> {
         let task = |task: Task, detail: &str| Check::new(task.name(), outcome(&status, task).map(|()| detail.into()));
         checks.push(task(Task::Certificates, "renewed on schedule"));
         checks.push(task(Task::Machines, "this machine is a member"));
-        checks.push(Check::new(CLUSTER, self.cluster().await));
+        checks.push(self.cluster().await);
         checks.push(Check::new(Task::Backup.name(), self.backup(&status)));
         let has_failed = |it: &Task| status.outcome(*it).is_some_and(|outcome| outcome.is_err());
         checks.extend([Task::Invitations, Task::IdleSweep].into_iter().filter(has_failed).map(|it| task(it, "")));
@@ -169,18 +176,15 @@ impl Checker<'_> {
         Ok("running".to_owned())
     }
 
-    /// Whether the cluster serves, but has a problem such as a lost machine.
-    pub(super) async fn is_degraded(&self) -> bool {
-        let Ok(mut status) = program::ctl(self.layout, &["status", "--timeout", "3s"]) else { return false };
-        program::report(&mut status).await.is_ok_and(|report| report["status"] == "degraded")
-    }
-
-    async fn cluster(&self) -> anyhow::Result<String> {
-        let report = program::report(&mut program::ctl(self.layout, &["status", "--timeout", "8s"])?).await?;
-        match report["problems"][0]["message"].as_str().filter(|_| report["status"] != "healthy") {
-            Some(problem) => bail!("{problem}; see `kindred ctl status`"),
-            None => Ok("healthy".to_owned()),
-        }
+    pub(super) async fn cluster(&self) -> Check {
+        let report = async { program::report(&mut program::ctl(self.layout, &["status", "--timeout", "8s"])?).await };
+        let report = report.await;
+        let is_degraded = report.as_ref().is_ok_and(|report| report["status"] == "degraded");
+        let result = report.and_then(|report| match report["problems"][0]["message"].as_str() {
+            Some(problem) if report["status"] != "healthy" => bail!("{problem}; see `kindred ctl status`"),
+            _ => Ok("healthy".to_owned()),
+        });
+        Check { is_degraded, ..Check::new("cluster", result) }
     }
 
     fn backup(&self, status: &Status) -> anyhow::Result<String> {

@@ -28,6 +28,8 @@ async fn a_repeated_setup_changes_no_secret_and_keeps_edits() {
     let overrides = a.read("etc/kindred/gateway.local.env");
     std::fs::write(a.path("etc/kindred/gateway.local.env"), "KINDRED_GATEWAY_MAX_CONNECTIONS=lots").unwrap();
     a.assert_fails("setup --no-start", 2, "gateway's settings are invalid").await;
+    std::fs::write(a.path("etc/kindred/gateway.local.env"), "KINDRED_GATEWAY_JWT_NAME_CLAM=name").unwrap();
+    a.assert_fails("setup --no-start", 2, "CLAM in gateway.local.env is unknown").await;
     std::fs::write(a.path("etc/kindred/gateway.local.env"), overrides).unwrap();
     let overrides = a.read("etc/kindred/node.local.env");
     std::fs::write(a.path("etc/kindred/node.local.env"), "KINDRED_RAFT__HEARTBEAT=soon").unwrap();

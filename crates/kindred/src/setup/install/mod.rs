@@ -21,7 +21,7 @@ use self::generated::Generated;
 use self::identity::NewIdentity;
 use self::owners::Owners;
 pub(super) use self::service::Service;
-use super::status::{CLUSTER, Check, Checker, PUBLIC_URL};
+use super::status::{Check, Checker, PUBLIC_URL};
 use super::summary;
 use crate::deployment::bundle::{self, Bundle};
 use crate::deployment::files::{self, Access};
@@ -173,8 +173,11 @@ impl Installed<'_> {
         }
         let checker = Checker { layout, deployment: &self.deployment };
         // No change of settings brings back another machine.
-        let was_degraded = !layout.pending_step().exists() && checker.is_degraded().await;
-        let is_awaited = |check: &Check| !(was_degraded && check.name == CLUSTER);
+        let was_degraded = !layout.pending_step().exists() && checker.cluster().await.is_degraded;
+        if was_degraded {
+            eprintln!("kindred: warning: the cluster is degraded, so a restart of this node may pause its writes");
+        }
+        let is_awaited = |check: &Check| !(was_degraded && check.is_degraded);
         eprintln!("Starting the services.");
         match self.deployment.shared.supervisor {
             Supervisor::Systemd => systemd::start(layout, &self.deployment, &mut self.generated)?,

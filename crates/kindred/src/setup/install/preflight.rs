@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use kindred_cli::output::Exit;
 
 use super::service::{Service, run};
-use crate::deployment::bundle::{GATEWAY_OVERRIDES, NODE_OVERRIDES};
+use crate::deployment::bundle::{GATEWAY_OVERRIDES, NODE_OVERRIDES, PROBE_OVERRIDES};
 use crate::deployment::layout::{Layout, parse_directory};
 use crate::deployment::{Deployment, MachineSettings, Port, Proxy, Supervisor, files, program};
 
@@ -104,5 +104,19 @@ pub(super) async fn check_overrides(layout: &Layout) -> anyhow::Result<()> {
         check.envs(files::read_variables(&layout.config(name))?);
     }
     program::run(&mut check).await.context("nothing was restarted, because the gateway's settings are invalid")?;
+    check_names::<crate::gateway::Args>(layout, GATEWAY_OVERRIDES, "gateway")?;
+    check_names::<crate::probe::Args>(layout, PROBE_OVERRIDES, "probe")
+}
+
+/// The services themselves ignore a misspelled variable.
+fn check_names<Flags: clap::Args>(layout: &Layout, file: &str, service: &'static str) -> anyhow::Result<()> {
+    let command = Flags::augment_args(clap::Command::new(service));
+    let prefix = format!("KINDRED_{}_", service.to_uppercase());
+    for (name, _) in files::read_variables(&layout.config(file))? {
+        require(
+            !name.starts_with(&prefix) || command.get_arguments().any(|flag| flag.get_env() == Some(name.as_ref())),
+            &format!("nothing was restarted, because {name} in {file} is unknown; see `kindred {service} --help`"),
+        )?;
+    }
     Ok(())
 }
