@@ -77,8 +77,7 @@ impl RateLimit {
         Ok(())
     }
 
-    /// Takes back one attempt of `key`.
-    pub fn refund(&self, key: &[u8]) {
+    pub(crate) fn refund(&self, key: &[u8]) {
         let key = Key::from(key);
         let mut table = self.table.lock();
         if let Some(full_at) = table.expiry(&key) {

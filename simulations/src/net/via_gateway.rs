@@ -4,8 +4,7 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use http::{Request, Response};
-use kindred_admission::{CREDIT_METADATA, Credit, WaitingRoom};
+use http::Request;
 use kindred_wire::caller::{CLIENT_ADDRESS_METADATA, ORIGIN_METADATA, PLACE_METADATA, Role};
 use kindred_wire::calls::CallService;
 use kindred_wire::net::{Listener, Net, Stream};
@@ -17,8 +16,6 @@ use tower::ServiceExt as _;
 pub struct ViaGateway {
     pub net: Arc<dyn Net>,
     pub address: Option<Ipv4Addr>,
-    /// Exchanges claims and credit with the node. `None` for a gateway that knows no credit.
-    pub room: Option<Arc<WaitingRoom>>,
 }
 
 /// The place that gateways report for a client.
@@ -46,24 +43,10 @@ impl Net for ViaGateway {
 
     fn calls(&self, address: &str) -> Option<CallService> {
         let headers = self.address.and_then(metadata_of).unwrap_or_default().into_headers();
-        let room = self.room.clone();
-        let service = self.net.calls(address)?.map_request(move |mut request: Request<Body>| {
+        Some(CallService::new(self.net.calls(address)?.map_request(move |mut request: Request<Body>| {
             request.extensions_mut().insert(Role::Gateway);
             request.headers_mut().extend(headers.clone());
-            if let Some(room) = room.as_ref().filter(|_| request.uri().path().ends_with("/OpenTicket"))
-                && let Ok(claim) = room.claim().to_string().parse()
-            {
-                request.headers_mut().insert(CREDIT_METADATA, claim);
-            }
             request
-        });
-        let room = self.room.clone();
-        Some(CallService::new(service.map_response(move |response: Response<Body>| {
-            let credit = response.headers().get(CREDIT_METADATA).and_then(|value| Credit::parse(value.to_str().ok()?));
-            if let Some((room, credit)) = room.zip(credit) {
-                room.set_credit(credit);
-            }
-            response
         })))
     }
 

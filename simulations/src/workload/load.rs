@@ -120,9 +120,7 @@ impl SimAccount {
             (Action::Deny | Action::Cancel, ..) => self.drop_ticket(actor, at, action == Action::Deny).await,
             (Action::CancelLate, ..) => {
                 let after = Duration::from_millis(rng.random_range(0..120));
-                let options = LinkOptions { companion_at: at, ..options };
-                self.cancel_late(actor, &options, after).await;
-                Box::pin(self.cancel_during_scan(actor, &options, after)).await;
+                self.cancel_late(actor, &LinkOptions { companion_at: at, ..options }, after).await;
             }
             (Action::ApproveLate, ..) => self.approve_late(actor, &LinkOptions { companion_at: at, ..options }).await,
             (Action::LinkAgain, ..) => match self.past_tickets().choose(rng) {

@@ -4,7 +4,6 @@
 mod cross_region;
 mod deletion;
 mod determinism;
-mod held_tickets;
 mod log_purge;
 mod mutants;
 mod recovery;

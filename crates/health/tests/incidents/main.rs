@@ -5,7 +5,6 @@
 mod generator;
 mod outages;
 mod records;
-mod renewals;
 mod site;
 mod week;
 mod world;

@@ -36,8 +36,7 @@ spec:
         prometheus.io/port: "7481"
     spec:
       {{- include "kindred.pod" (list . "-gateway" $gateway) | nindent 6 }}
-      # Up to 45 s of preStop, 120 s of draining, and 10 s for the last calls.
-      terminationGracePeriodSeconds: 180
+      terminationGracePeriodSeconds: 60
       topologySpreadConstraints:
         {{- range list "kubernetes.io/hostname" "topology.kubernetes.io/zone" }}
         - maxSkew: 1
@@ -91,8 +90,6 @@ spec:
           env:
             - name: KINDRED_GATEWAY_STATE_FILE
               value: /var/lib/kindred/gateway/sign-outs
-            - name: KINDRED_GATEWAY_MAX_DRAIN_TIME
-              value: 120s
             {{- include "kindred.clientEnv" . | nindent 12 }}
             {{- include "kindred.caEnv" . | indent 12 }}
             {{- include "kindred.env" .Values.otel.env | indent 12 }}

@@ -5,7 +5,6 @@
 
 mod bad_policy;
 mod budgets;
-mod credit;
 mod lone_fault;
 mod lost_writes;
 mod operator;
@@ -48,7 +47,7 @@ pub enum Drill {
     PolicyChanges,
     /// A client spends its budgets, and counts what they allow.
     Budgets,
-    /// A node gets more calls of every priority than it can serve, and then a crowd through gateways with credit.
+    /// A node gets more calls of every priority than it can serve.
     Overload,
     /// Approvals fail until a webhook announces the fault. It needs `events` and the latest cluster version.
     RefusedApprovals,
@@ -80,7 +79,7 @@ impl Drill {
             Self::Budgets => budgets::MILESTONES.to_vec(),
             Self::RefusedApprovals => refused_approvals::MILESTONES.to_vec(),
             Self::Trust => trust::MILESTONES.to_vec(),
-            Self::Overload => [&overload::MILESTONES[..], &credit::MILESTONES[..]].concat(),
+            Self::Overload => overload::MILESTONES.to_vec(),
             Self::LoneFault | Self::LostWrites => Vec::new(),
         }
     }
@@ -100,10 +99,7 @@ async fn play(clients: &Arc<Clients>, spec: &WorkloadSpec, drill: Drill) {
             Drill::Budgets => Box::pin(budgets::run(clients, spec)).await,
             Drill::RefusedApprovals => Box::pin(refused_approvals::run(clients)).await,
             Drill::Trust => Box::pin(trust::run(clients, spec)).await,
-            Drill::Overload => {
-                Box::pin(overload::run(clients, spec)).await?;
-                Box::pin(credit::run(clients, spec)).await
-            }
+            Drill::Overload => Box::pin(overload::run(clients, spec)).await,
             Drill::LoneFault | Drill::LostWrites => Ok(()),
         }
     };

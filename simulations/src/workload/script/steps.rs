@@ -86,8 +86,6 @@ pub enum Verb {
     VoteAtHome,
     /// Destroys all nodes except `at` and recovers the cluster from it.
     Recover,
-    /// Makes the cluster write every new ticket to its log.
-    LogTickets,
     /// Returns the cluster version.
     ClusterVersion,
     Fault,
@@ -107,7 +105,6 @@ impl Verb {
                 | Self::Retire
                 | Self::Settle
                 | Self::VoteAtHome
-                | Self::LogTickets
                 | Self::Recover
                 | Self::ClusterVersion
         )
