@@ -16,6 +16,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         println!("cargo:rerun-if-changed={file}");
     }
     let descriptors = protox::compile(&files, [root])?;
-    tonic_prost_build::configure().btree_map(".").bytes(".").compile_fds(descriptors)?;
+    // A ticket would multiply the size of every command.
+    let ticket = ".kindred.storage.v1.Command.command.store_ticket";
+    tonic_prost_build::configure().btree_map(".").bytes(".").boxed(ticket).compile_fds(descriptors)?;
     Ok(())
 }

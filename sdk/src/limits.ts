@@ -46,6 +46,8 @@ export const REFUSAL_STEP_MS = 2_000;
 export const REFUSAL_PAUSE_MS_MAX = 10_000;
 /** Consecutive repeats without a delay, each with a new nonce, token, key or epoch. */
 export const REPAIRS_MAX = 5;
+/** After a gateway has closed a stream on purpose, failures to reopen it are no outage for this long. */
+export const RESTART_GRACE_MS = 5_000;
 /** Silence after which a stream is reopened. An account's watch has a heartbeat every 30 s. */
 export const STREAM_IDLE_MS = 40_000;
 /** `setTimeout` fires at once for longer delays. */

@@ -6,6 +6,7 @@ import { Stage, Status } from '../src/gen/kindred/status/v1/status_pb.js';
 import { memoryStorage, parseQr } from '../src/index.js';
 import { clockAheadMs } from '../src/status/summary.js';
 import { link, newAccount, newPhone, offer, open, pair, refusal } from './support/devices.js';
+import { inLineHeaders } from './support/line.js';
 import { listen, Proxy, startServer } from './support/servers.js';
 
 const HOUR_MS = 3_600_000;
@@ -127,6 +128,23 @@ test('a rate limit is waited out, and shows as busy meanwhile', async () => {
   expect(proxy.requests(Pairing.method.openTicket).length).toBeLessThanOrEqual(2);
   await (await phone.scan(qr)).approve();
   await outcome;
+});
+
+test('a place in line outlasts the default deadline, but not that of the call', async () => {
+  let isFull = true;
+  const send: typeof fetch = async (url, init) =>
+    isFull && (url as string).endsWith('/OpenTicket')
+      ? new Response('', { headers: inLineHeaders() })
+      : fetch(url, init);
+  const laptop = await open('laptop', { fetch: send, timeoutMs: 3_000 });
+  laptop.link().catch(() => {});
+  await expect.poll(() => laptop.state.busy?.metadata.waiting).toBe('true');
+  const ended = vi.fn();
+  laptop.link().then(ended, ended);
+  expect(await refusal(laptop.link({ timeoutMs: 3_100 }))).toMatchObject({ reason: 'OVERLOADED', retryable: true });
+  expect(ended).not.toHaveBeenCalled();
+  isFull = false;
+  await expect.poll(() => laptop.state.pairing?.qr).toBeDefined();
 });
 
 test('at the deadline, a rate limit is reported as itself', async () => {

@@ -85,7 +85,7 @@ test('a token is renewed when it is due, and the old one serves during an outage
   const phone = await newPhone({ url: proxy.url });
   const first = await phone.token();
   const [monotonic, wall] = [performance.now.bind(performance), Date.now];
-  let elapsedMs = 13 * 60_000;
+  let elapsedMs = 73 * 60_000;
   vi.spyOn(performance, 'now').mockImplementation(() => monotonic() + elapsedMs);
   vi.spyOn(Date, 'now').mockImplementation(() => wall() + elapsedMs);
   const second = await phone.token();

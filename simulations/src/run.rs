@@ -14,7 +14,7 @@ use crate::faults::Fault;
 use crate::scenarios::file::Scenario;
 use crate::summary::{OutcomeCounts, PlannedFaultSummary, STORM_OPERATION, Summary, Violation, measures_availability};
 use crate::workload::checks::log_checks::{self, LogObserver};
-use crate::workload::checks::{model, routing};
+use crate::workload::checks::{model, renewal_interval, routing};
 use crate::workload::clients::{NodeClients, revocations};
 use crate::workload::events::SimEndpoint;
 use crate::workload::operations::{forgery, joins, life_cycle, single_attempts, succession};
@@ -203,6 +203,7 @@ fn check_run(world: &World, run_state: &RunState, spec: &WorkloadSpec) -> Summar
         forgery::RULE,
         life_cycle::RULE,
         log_checks::RAFT_LOGS,
+        renewal_interval::RULE,
         routing::RULE,
         runner::MISPLACED,
         single_attempts::RULE,

@@ -2,6 +2,7 @@
 
 import type { Page } from 'playwright-core';
 import { expect, onTestFinished } from 'vitest';
+import { inLineHeaders } from '../../sdk/test/support/line';
 import { capture, review, test } from './support/browser';
 import { ctl, rollOut, startGateway } from './support/cluster';
 import { eventually } from './support/eventually';
@@ -176,6 +177,19 @@ test('while admission refuses, the page says that it is trying again, and then s
   await profile.unrouteAll({ behavior: 'wait' });
   await ui.qrText(companion);
   expect(await companion.getByText(/Trying again|Is it me/).count()).toBe(0);
+});
+
+test('a page in line waits without a warning, also after a reload, and then shows a code', async ({ newProfile }) => {
+  const profile = await newProfile();
+  await profile.route(`**${OPEN_TICKET}`, (route) => route.fulfill({ headers: inLineHeaders() }));
+  const companion = await ui.openTab(profile, '/');
+  await ui.heading(companion, 'You are in line');
+  await companion.reload();
+  await ui.heading(companion, 'You are in line');
+  await review(companion, 'in-line');
+  expect(await companion.getByText(/Trying again|Reconnecting|Is it me/).count()).toBe(0);
+  await profile.unrouteAll({ behavior: 'wait' });
+  await ui.qrText(companion);
 });
 
 /** A gateway's refusal of too many tickets. It is replayed, because the gateway's allowance returns with time. */

@@ -11,7 +11,11 @@ impl AddressPrefix {
     pub fn parse(text: &str) -> Option<Self> {
         let text = text.trim();
         let address = text.parse::<IpAddr>().or_else(|_| text.parse::<SocketAddr>().map(|socket| socket.ip())).ok()?;
-        Some(Self(match address.to_canonical() {
+        Some(Self::of(address))
+    }
+
+    pub fn of(address: IpAddr) -> Self {
+        Self(match address.to_canonical() {
             IpAddr::V4(address) => {
                 let [a, b, c, _] = address.octets();
                 [4, a, b, c, 0, 0, 0, 0]
@@ -20,7 +24,7 @@ impl AddressPrefix {
                 let [a, b, c, d, e, f, g, ..] = address.octets();
                 [6, a, b, c, d, e, f, g]
             }
-        }))
+        })
     }
 
     pub fn as_bytes(&self) -> &[u8] {

@@ -10,11 +10,13 @@
 //! is bounded ([`limits`]) and is deterministic: rates use the injected [`Clock`], and latencies use `tokio::time`.
 //!
 //! Start with [`Gate`], then [`Budgets`]. [`LowPriorityQueue`] orders the work that has started.
+//! [`CreditIssuer`] and [`WaitingRoom`] move the refusals of an overload to the gateways.
 //! docs/design/overload-and-rollouts.md gives the reasons.
 
 mod address;
 mod budgets;
 mod config;
+mod credit;
 mod expiring;
 mod gate;
 pub mod limits;
@@ -28,6 +30,7 @@ pub use address::AddressPrefix;
 pub use budgets::guesses::{CodeGuesses, GuessCharge};
 pub use budgets::{Budgets, OpenCharge, OpenKeys, ScanCharge, ScanKeys};
 pub use config::Config;
+pub use credit::{CREDIT_METADATA, Claim, Credit, CreditIssuer, Delay, WaitingRoom};
 pub use gate::{Call, Flow, Gate, GateStatus, Permit, Priority};
 pub use low_priority::LowPriorityQueue;
 pub use rate::Rate;

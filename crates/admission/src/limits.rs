@@ -57,5 +57,23 @@ pub const DELAYED_REFUSALS_MAX: usize = 32_768;
 /// The longest that a refusal is delayed, including its time in a queue. Clients time out after 10 s or more.
 pub const REFUSAL_DELAY_MAX: Duration = Duration::from_secs(8);
 
+/// How long a gateway obeys a node's credit without hearing it again.
+pub const CREDIT_TTL: Duration = Duration::from_secs(5);
+/// How long a gateway obeys a silent node's credit while it keeps refusing users.
+pub const CREDIT_BUSY_TTL: Duration = Duration::from_secs(20);
+/// Gateways among which a node divides its credit. Further ones get the same share.
+pub const CREDIT_GATEWAYS_MAX: usize = 1_024;
+/// Users whose place in line a gateway remembers. Further ones count as new at each call.
+pub const LINE_PLACES_MAX: usize = 262_144;
+/// How long a place in line is kept for a user who does not return. A hidden browser tab may sleep for a minute.
+pub const LINE_PLACE_TTL: Duration = Duration::from_secs(120);
+/// The longest retry delay of a user in line. The SDKs' jitter may double it.
+pub const LINE_RETRY_MAX: Duration = Duration::from_secs(15);
+/// New pairings that a gateway holds while they wait for credit. Half of the default calls in progress per address.
+pub const LINE_HELD_MAX: usize = 128;
+/// How long a gateway holds a new pairing that waits for credit.
+pub const LINE_HOLD_MAX: Duration = Duration::from_secs(1);
+
+const _: () = assert!(2 * LINE_RETRY_MAX.as_secs() < LINE_PLACE_TTL.as_secs());
 const _: () = assert!(CONCURRENCY_MIN < CONCURRENCY_INITIAL && CONCURRENCY_INITIAL < CONCURRENCY_MAX);
 const _: () = assert!(SHEDDABLE_WAIT_MAX.as_millis() < PROTECTED_WAIT_MAX.as_millis());

@@ -16,9 +16,11 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
+use tokio::time::Instant;
 
 use crate::config::Config;
 use crate::limits::LOW_PRIORITY_POLLS_PER_THREAD;
@@ -32,7 +34,7 @@ struct State {
     /// Zero while a future waits. Only waiting starts a new round, so an idle node runs no task for the queue.
     polls_left: usize,
     /// In order of arrival. Each call or connection has at most one entry, so the listener's limits bound it.
-    waiting: BTreeMap<u64, Waker>,
+    waiting: BTreeMap<u64, (Waker, Instant)>,
     next_id: u64,
     has_dispatcher: bool,
 }
@@ -45,6 +47,12 @@ impl LowPriorityQueue {
         let waiting = BTreeMap::new();
         let state = State { polls_per_round: polls, polls_left: polls, waiting, next_id: 0, has_dispatcher: false };
         Self(config.enabled.then(|| Arc::new(Mutex::new(state))))
+    }
+
+    /// How long the first future in the queue has waited, which shows a shortage of processor time.
+    pub fn delay(&self) -> Duration {
+        let since = self.0.as_ref().and_then(|state| state.lock().waiting.values().next().map(|(_, since)| *since));
+        since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// Runs `future` at low priority: each of its polls waits for a turn.
@@ -79,7 +87,7 @@ impl Member {
     fn poll_turn(&mut self, cx: &Context<'_>) -> Poll<()> {
         let mut state = self.state.lock();
         if let Some(id) = self.id {
-            let Some(waker) = state.waiting.get_mut(&id) else {
+            let Some((waker, _)) = state.waiting.get_mut(&id) else {
                 self.id = None;
                 return Poll::Ready(());
             };
@@ -92,7 +100,7 @@ impl Member {
         }
         let id = state.next_id;
         state.next_id += 1;
-        state.waiting.insert(id, cx.waker().clone());
+        state.waiting.insert(id, (cx.waker().clone(), Instant::now()));
         self.id = Some(id);
         if !std::mem::replace(&mut state.has_dispatcher, true) {
             drop(state);
@@ -127,7 +135,7 @@ impl State {
     /// Moves the futures whose turn it is to `granted`. Returns whether others still wait.
     fn start_round(&mut self, granted: &mut Vec<Waker>) -> bool {
         let oldest = std::iter::from_fn(|| self.waiting.pop_first());
-        granted.extend(oldest.take(self.polls_per_round).map(|(_, waker)| waker));
+        granted.extend(oldest.take(self.polls_per_round).map(|(_, (waker, _))| waker));
         self.polls_left = self.polls_per_round - granted.len();
         self.has_dispatcher = !self.waiting.is_empty();
         self.has_dispatcher

@@ -77,7 +77,8 @@ impl RateLimit {
         Ok(())
     }
 
-    pub(crate) fn refund(&self, key: &[u8]) {
+    /// Takes back one attempt of `key`.
+    pub fn refund(&self, key: &[u8]) {
         let key = Key::from(key);
         let mut table = self.table.lock();
         if let Some(full_at) = table.expiry(&key) {

@@ -69,7 +69,7 @@ struct TokenState {
 }
 
 impl TokenRefresher {
-    /// Starts renewing `linked`'s token: immediately, then at a random point in the last third of each renewal
+    /// Starts renewing `linked`'s token: immediately, then at a random point in the last tenth of each renewal
     /// interval, so that devices do not renew together. Must be called inside a Tokio runtime.
     pub fn start(client: &Client, env: &Env, linked: LinkedDevice, audience: Audience) -> Self {
         let (sender, state) = watch::channel(TokenState::default());
@@ -138,14 +138,15 @@ async fn refresh_loop(
             }
         }
         let is_replaced = renewed.is_ok() && sender.borrow().token.is_some();
-        let due = match renewed {
+        let delay = match renewed {
             Ok(reply) => {
                 let token = reply.token.unwrap_or_default();
                 let due = Duration::from_millis(token.renew_after_ms);
                 // A request that arrived during the renewal was about the previous token.
                 _ = renew_now.notified().now_or_never();
                 sender.send_replace(TokenState { token: Some(token), error: None });
-                due
+                // Jitter adds up to half.
+                due * 7 / 10 + client.retries.jitter(due / 5)
             }
             Err(error) if error.reason() == Some(Reason::SignedOut) => {
                 sender.send_replace(TokenState { token: None, error: Some(Arc::new(error)) });
@@ -156,10 +157,10 @@ async fn refresh_loop(
                 if error.status().is_some_and(|status| !may_retry(status)) {
                     sender.send_modify(|state| state.error = Some(Arc::new(error)));
                 }
-                RETRY_INTERVAL
+                client.retries.jitter(RETRY_INTERVAL * 2 / 3)
             }
         };
-        let scheduled = RENEWAL_INTERVAL_MIN + client.retries.jitter(due * 2 / 3);
+        let scheduled = RENEWAL_INTERVAL_MIN + delay;
         interval = wait_for_renewal(&renew_now, scheduled, interval, is_replaced).await;
     }
 }

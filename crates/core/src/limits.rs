@@ -84,6 +84,8 @@ pub const TICKET_KEPT_MS: u64 = 24 * HOUR_MS;
 /// Retention of a ticket that ended unscanned. It also applies to its stored replies, but not after a typed code. From
 /// cluster version 2.
 pub const UNSCANNED_TICKET_KEPT_MS: u64 = 60_000;
+/// Most unscanned QR tickets in the memory of a shard's leader. Further ones are written to the log.
+pub const HELD_TICKETS_MAX: usize = 65_536;
 /// Most stored replies in a ticket's own record: those of its Open, Scan and Approve, and one more.
 pub const TICKET_REPLIES_MAX: usize = 4;
 /// Retention of a tombstone before it is reduced to a stub.
@@ -92,9 +94,14 @@ pub const TOMBSTONE_TTL_MS: u64 = 90 * DAY_MS;
 pub const TOKEN_TTL_MS: u64 = 24 * HOUR_MS;
 /// Token lifetime for gateways that only verify the JWT.
 pub const TOKEN_SHORT_TTL_MS: u64 = 5 * 60_000;
-/// Interval at which devices renew a token. They add or subtract up to [`TOKEN_RENEW_JITTER_MS`].
+/// Shortest interval at which devices can be set to renew their tokens.
+pub const TOKEN_RENEW_MS_MIN: u64 = 60_000;
+/// Longest such interval, with which a new cluster starts.
+pub const TOKEN_RENEW_MS_MAX: u64 = HOUR_MS;
+/// The interval of a cluster from before release 0.4.0, until an operator changes it.
 pub const TOKEN_RENEW_MS: u64 = 10 * 60_000;
-/// Jitter of that interval. It spreads the renewals of devices that were linked at the same time.
+/// Jitter of that interval. It spreads the renewals of devices that were linked at the same time. The jitter of
+/// another interval is in proportion.
 pub const TOKEN_RENEW_JITTER_MS: u64 = 2 * 60_000;
 /// Longest fail-static period. For this long after its last contact with a node, a gateway may accept expired tokens.
 pub const FAILSTATIC_MS_MAX: u64 = 24 * HOUR_MS;
@@ -347,7 +354,7 @@ const _: () = assert!(REVOCATION_TTL_MS >= TOKEN_TTL_MS + FAILSTATIC_MS_MAX + 10
 const _: () =
     assert!(REVOCATION_TTL_MS > SUSPENSION_NOTICE_TTL_MS && SUSPENSION_NOTICE_TTL_MS > SUSPENSION_NOTICE_INTERVAL_MS);
 // A device must have time for many renewal attempts.
-const _: () = assert!(TOKEN_TTL_MS > 10 * (TOKEN_RENEW_MS + TOKEN_RENEW_JITTER_MS));
+const _: () = assert!(TOKEN_TTL_MS > 20 * TOKEN_RENEW_MS_MAX);
 const _: () = assert!(TOKEN_RENEW_MS > TOKEN_RENEW_JITTER_MS);
 // A batch of approvals must fit in one entry.
 const _: () = assert!(APPROVALS_MAX <= ENTRY_COMMANDS_MAX);

@@ -27,6 +27,7 @@ pub const ADMISSION_REFUSALS: &str = "kindred_frontend_admission_refusals_total"
 pub const ADMISSION_WAIT_SECONDS: &str = "kindred_frontend_admission_wait_seconds";
 pub const ADMISSION_LIMIT: &str = "kindred_frontend_admission_limit";
 pub const ADMISSION_QUEUED: &str = "kindred_frontend_admission_queued";
+pub const ADMISSION_CREDIT: &str = "kindred_frontend_admission_credit";
 pub const OPEN_TICKETS: &str = "kindred_frontend_open_tickets";
 pub const WATCHED_SHARDS: &str = "kindred_frontend_watched_shards";
 pub const BACKUP_TIMESTAMP: &str = "kindred_frontend_backup_timestamp_seconds";
@@ -43,7 +44,12 @@ pub const ALL: &[(&str, &str, &str, &str)] = &[
         "method: as in the method table, role: node, gateway, operator",
         "Time from the arrival of an authorized call or multiplexed watch to the start of its response",
     ),
-    (REFUSALS, "counter", "reason: as in kindred.error.v1, or none", "Non-OK responses, by reason"),
+    (
+        REFUSALS,
+        "counter",
+        "reason: as in kindred.error.v1, or none",
+        "Non-OK responses by reason, including those that gateways gave for lack of credit",
+    ),
     (UNLINKS_HELD, "counter", "", "Unlinks turned into suspensions because the account's home region was unreachable"),
     (POLICY_VERSION, "gauge", "", "Version of the active linking policy"),
     (ROLLOUT_PERCENT, "gauge", "", "Share of the current rollout stage that gets the new policy; 0 without a rollout"),
@@ -117,6 +123,7 @@ pub const ALL: &[(&str, &str, &str, &str)] = &[
     ),
     (ADMISSION_LIMIT, "gauge", "", "The node's adaptive limit on concurrent writes"),
     (ADMISSION_QUEUED, "gauge", "", "Calls that wait for admission"),
+    (ADMISSION_CREDIT, "gauge", "", "New pairings per second that the node last granted a gateway; 0 for no limit"),
     (OPEN_TICKETS, "gauge", "", "Tickets that counted against open_tickets_max at the latest OpenTicket"),
     (
         WATCHED_SHARDS,

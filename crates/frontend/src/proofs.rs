@@ -9,7 +9,7 @@ use kindred_core::id::{Digest, PublicKey, RegionIndex, ShardId};
 use kindred_core::limits::{NONCE_TTL_MS, OPEN_NONCE_TTL_MS};
 use kindred_core::state_machine::query::{Answer, Query, SessionStatus};
 use kindred_wire::reason::Reason;
-use kindred_wire::shards::Consistency;
+use kindred_wire::shards::{Consistency, ReadResult};
 use kindred_wire::status::Failure;
 use kindred_wire::{convert, nonce};
 
@@ -57,6 +57,18 @@ impl Proofs {
         match read.answer {
             Answer::Nonce { is_fresh: true, next } if is_recent && !next.is_empty() => Some(next),
             _ => None,
+        }
+    }
+
+    /// Like [`Self::check_nonce`], after a linearizable `read`. That has the shard's time, so the nearest replica need
+    /// only check the MAC and make the next nonce.
+    pub(crate) async fn check_nonce_after(&self, read: &ReadResult, nonce: &[u8]) -> Result<Vec<u8>, Failure> {
+        let is_in_time = issued_at_ms(nonce).is_some_and(|ms| read.shard_time_ms.saturating_sub(ms) <= NONCE_TTL_MS);
+        let nearest = self.router.query_recent(read.shard, Query::Nonce(read.shard, nonce.to_vec())).await;
+        match nearest.filter(|it| it.shard_time_ms + RECENT_MS >= read.shard_time_ms).map(|it| it.answer) {
+            Some(Answer::Nonce { next, .. }) if !is_in_time && !next.is_empty() => Err(nonce::stale(&next)),
+            Some(Answer::Nonce { is_fresh: true, next }) if !next.is_empty() => Ok(next),
+            _ => Box::pin(self.check_nonce(read.shard, nonce)).await,
         }
     }
 

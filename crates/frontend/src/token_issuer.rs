@@ -4,9 +4,9 @@
 
 use std::sync::Arc;
 
+use kindred_core::cluster::renewal::RenewalInterval;
 use kindred_core::env::Env;
 use kindred_core::id::{AccountId, PublicKey, RegionIndex, SessionId};
-use kindred_core::limits::{TOKEN_RENEW_JITTER_MS, TOKEN_RENEW_MS};
 use kindred_core::model::{Account, Session};
 use kindred_core::mutant;
 use kindred_wire::pb::session::v1 as pb;
@@ -81,8 +81,9 @@ impl TokenIssuer {
         let (ring, key) = self.signer.active_key(home).await?;
         let status = self.signer.status_reference(&ring.set.issuer, read.shard, session.status_index);
         let now_ms = self.env.clock.wall_ms();
-        let jitter_ms = u64::from(u16::from_be_bytes(self.env.random())) * 2 * TOKEN_RENEW_JITTER_MS / 0xFFFF;
-        let renew_ms = (TOKEN_RENEW_MS - TOKEN_RENEW_JITTER_MS + jitter_ms).min(audience.ttl_ms() / 2);
+        let interval = RenewalInterval::of(&self.router.shards().registry().settings);
+        mutant!(let interval = crate::mutants::ignore_renewal_interval(interval));
+        let renew_ms = interval.delay_ms(u16::from_be_bytes(self.env.random())).min(audience.ttl_ms() / 2);
         let left_ms = session.time_left_ms(read.shard_time_ms).unwrap_or(u64::MAX);
         let renew_ms = renew_ms.min(left_ms.saturating_add(EXPIRY_GRACE_MS / 2));
         let ttl_ms = audience.ttl_ms().min(left_ms.saturating_add(EXPIRY_GRACE_MS));

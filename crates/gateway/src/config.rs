@@ -143,8 +143,7 @@ pub struct Limits {
     pub requests_max: usize,
     /// Open streams. A connected device has one.
     pub streams_max: usize,
-    /// Account watches that start in one batch. A pause follows each batch and leaves CPU for other calls, but a batch
-    /// starts every 10 ms or sooner. Four times as many listings and watches with a new token may overtake the queue.
+    /// Account watches that start in one batch. Below this limit, the size adapts to the load.
     pub reconnects_max: usize,
     /// Calls in progress. A session may have a sixteenth as many watches, and an address four times as many others.
     pub requests_per_address_max: usize,
@@ -155,6 +154,10 @@ pub struct Limits {
     pub anonymous_writes_per_minute: u32,
     /// Time for each of the TLS handshake, a request's headers and its body.
     pub read_timeout: Duration,
+    /// The age of a connection that carries an account watch. Others last an hour at most.
+    pub connection_age_max: Duration,
+    /// The time over which a stopping gateway ends its streams.
+    pub drain_time_max: Duration,
 }
 
 impl Limits {
@@ -164,11 +167,13 @@ impl Limits {
         connections_per_address_max: 8_192,
         requests_max: 8_192,
         streams_max: 262_144,
-        reconnects_max: 8,
+        reconnects_max: 1_024,
         requests_per_address_max: 256,
         requests_per_minute: 6_000,
         anonymous_writes_per_minute: 1_200,
         read_timeout: Duration::from_secs(10),
+        connection_age_max: Duration::from_secs(12 * 3_600),
+        drain_time_max: Duration::from_secs(10),
     };
 
     /// The connections to one node that suffice for `requests_max` calls, and as many watches that are not multiplexed.

@@ -76,6 +76,9 @@ struct State {
     dpop: kindred_client::dpop::Verifier,
     nonces: nonce_cache::NonceCache,
     quotas: quota::Quotas,
+    resumptions: cluster::resumptions::Resumptions,
+    waiting_room: kindred_admission::WaitingRoom,
+    summary: status::cache::SummaryCache,
     counts: health::Counts,
     status_page: status::page::StatusPage,
     tls: Option<ServerTls>,
@@ -93,6 +96,9 @@ impl PublicGateway {
             dpop: kindred_client::dpop::Verifier::new(env, config.dpop.clone()),
             nonces: nonce_cache::NonceCache::default(),
             quotas: quota::Quotas::new(&config.limits, env),
+            resumptions: cluster::resumptions::Resumptions::default(),
+            waiting_room: kindred_admission::WaitingRoom::new(u64::from_be_bytes(env.random())),
+            summary: status::cache::SummaryCache::default(),
             counts: health::Counts::new(&config.name, env),
             status_page: status::page::StatusPage::default(),
             tls: config.tls.clone().map(|files| ServerTls::load("public", files)).transpose()?,
@@ -103,7 +109,7 @@ impl PublicGateway {
         })))
     }
 
-    /// Serves until `shutdown` completes, then closes the connections over a few seconds and lets requests finish.
+    /// Serves until `shutdown` completes, then closes the connections gradually and lets requests finish.
     /// Requests that are neither gRPC nor for `/status` go to `routes`, under the same limits and origin rule.
     pub async fn serve(self, listener: TcpListener, routes: axum::Router, shutdown: impl Future<Output = ()>) {
         let stop = CancellationToken::new();
@@ -146,6 +152,12 @@ impl PublicGateway {
         if let Some(database) = &self.0.geo_database {
             database.request_reload();
         }
+    }
+
+    /// After the loss of a node, the watches whose token `has_ended` resume before the others. Only the cluster signs a
+    /// device out, so a wrong answer is harmless. A second call has no effect.
+    pub fn set_sign_out_hint(&self, has_ended: impl Fn(&str) -> bool + Send + Sync + 'static) {
+        _ = self.0.resumptions.sign_out_hint.set(Box::new(has_ended));
     }
 
     /// Replaces the nodes that get new calls. An address that stays keeps its connections.

@@ -5,6 +5,7 @@ pub const REJECTIONS: &str = "kindred_gateway_rejections_total";
 pub const CONNECTIONS: &str = "kindred_gateway_connections";
 pub const REQUESTS: &str = "kindred_gateway_requests";
 pub const NODES: &str = "kindred_gateway_serving_nodes";
+pub const HUNG_CONNECTIONS: &str = "kindred_gateway_hung_connections_total";
 pub const JWKS_LOADS: &str = "kindred_gateway_jwks_loads_total";
 pub const JWKS_VALID: &str = "kindred_gateway_jwks_valid_seconds";
 
@@ -20,12 +21,13 @@ pub const ALL: &[(&str, &str, &str, &str)] = &[
         REJECTIONS,
         "counter",
         "cause: connections, requests, pacing, rate, origin, method, content_type, header_size, body_size, \
-         body_incomplete",
+         body_incomplete, credit",
         "Connections and requests that were rejected before they became a call",
     ),
     (CONNECTIONS, "gauge", "", "Open client connections"),
     (REQUESTS, "gauge", "", "Requests in progress, including open streams"),
     (NODES, "gauge", "", "Nodes that passed their last health check"),
+    (HUNG_CONNECTIONS, "counter", "", "Connections to a node that were closed for silence while another answered"),
     (JWKS_LOADS, "counter", "outcome: ok, failed", "Attempts to load the identity provider's keys"),
     (JWKS_VALID, "gauge", "", "Time for which those keys stay in use unless a load succeeds; 0 without keys"),
 ];

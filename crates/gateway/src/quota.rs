@@ -17,9 +17,6 @@ use crate::health::Refused;
 use crate::request::pacer::Pacer;
 use crate::{Limits, metrics};
 
-/// Watches that move to another connection in one batch. A watch that waits too long for its turn sends its device
-/// through a reconnection, which costs more, so these batches are larger than those of reconnections.
-const RESUMPTIONS_MAX: usize = 64;
 /// A session may have the requests per address divided by this as streams.
 const SESSION_STREAMS_DIVISOR: usize = 16;
 /// An address may have the requests per address times this as streams without a session token.
@@ -35,8 +32,6 @@ pub(crate) struct Quotas {
     lanes: [CallQuota; 7],
     /// For the lanes that are [`Lane::is_paced`].
     pub(crate) reconnects: Pacer,
-    /// For the watches that have lost their connection to a node, which they all do at once.
-    pub(crate) resumptions: Pacer,
     pub(crate) anonymous_write_rate: AddressRate,
 }
 
@@ -87,7 +82,6 @@ impl Quotas {
             streams: Concurrency::new(metrics::REQUESTS, limits.streams_max, streams_per_address, per_session),
             lanes: [half, half, calls, calls, watches, calls, watches].map(lane),
             reconnects: Pacer::new(limits.reconnects_max),
-            resumptions: Pacer::new(RESUMPTIONS_MAX),
             anonymous_write_rate: AddressRate::new(limits.anonymous_writes_per_minute, &clock),
         }
     }
@@ -206,6 +200,14 @@ impl AddressRate {
         match subscriber(address) {
             IpAddr::V4(address) => limit.charge(&address.octets()),
             IpAddr::V6(address) => limit.charge(&address.octets()),
+        }
+    }
+
+    pub(crate) fn refund(&self, address: IpAddr) {
+        let Some(limit) = &self.0 else { return };
+        match subscriber(address) {
+            IpAddr::V4(address) => limit.refund(&address.octets()),
+            IpAddr::V6(address) => limit.refund(&address.octets()),
         }
     }
 }

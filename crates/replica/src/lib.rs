@@ -77,7 +77,7 @@ pub use identity::hello::FORMAT;
 pub use peer_service::payloads;
 pub use readiness::ShardCounts;
 pub use readiness::availability::{Availability, PeerCache};
-pub use replica::Replica;
+pub use replica::{Replica, audit};
 pub use replicas::options::{BootstrapOptions, NodeOptions, Options};
 pub use replicas::{ReplicaStatus, Replicas};
 pub use state::shard_map::SharedShardMap;

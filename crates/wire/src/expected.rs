@@ -149,7 +149,7 @@ fn operation(field: &str) -> Option<String> {
         "survives" => variants(crate::pb::admin::v1::Survival::as_str_name),
         "map_epoch" => "the current map_epoch from GetTopology".into(),
         "name" => "a key name that `kindred ctl keys list` shows".into(),
-        "key" => one_of(kindred_core::cluster::settings::CHANGEABLE),
+        "key" => one_of(kindred_core::cluster::settings::SETTABLE),
         "cluster_version" => "a version that every node supports".into(),
         "action" => variants(crate::pb::admin::v1::RolloutAction::as_str_name),
         "cursor" => "the cursor of an earlier reply".into(),

@@ -23,9 +23,12 @@ pub mod convert;
 mod cutoff;
 pub mod expected;
 pub mod gateways;
+pub mod heartbeats;
 pub mod labels;
 pub mod methods;
 pub mod metrics;
+#[cfg(kindred_mutants)]
+mod mutants;
 pub mod net;
 pub mod nonce;
 pub mod pasted;

@@ -222,6 +222,7 @@ pub const METHODS: &[Method] = {
         row("/kindred.edge.v1.Revocations/Remind", DEVICES, PRIVATE, Exempt, LOGGED),
         row("/kindred.edge.v1.Revocations/Watch", DEVICES, PRIVATE, Exempt, UNLOGGED),
         row("/kindred.edge.v1.Watches/Multiplex", DEVICES, PRIVATE, Exempt, UNLOGGED),
+        row("/kindred.edge.v1.Watches/Relay", DEVICES, PRIVATE, Exempt, UNLOGGED),
         row("/kindred.events.v1.Events/ListRefusedEvents", OPERATORS, PRIVATE, Exempt, UNLOGGED),
         row("/kindred.events.v1.Events/ListWebhooks", OPERATORS, PRIVATE, Exempt, UNLOGGED),
         row("/kindred.events.v1.Events/ReplayWebhook", OPERATORS, PRIVATE, Exempt, LOGGED),

@@ -27,8 +27,8 @@ use crate::tls::ConnectionCertificates;
 
 /// Idle time before an HTTP/2 keepalive ping. Without pings, a watch on a machine that lost power would hang.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// Time allowed for the ping reply. After that, calls in flight fail and the next call reconnects.
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time allowed for the idle time and the ping reply. After that, calls in flight fail and the next call reconnects.
+const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// Connect timeout for each resolved address. The kernel would wait two minutes on a dead address and delay the others.
 /// Two seconds allow for one SYN retransmission.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -172,6 +172,11 @@ pub trait Net: Send + Sync + 'static {
     fn set_refused(&self, ids: BTreeSet<CertificateId>) {
         let _ = ids;
     }
+    /// Idle time before a [`channel`] sends an HTTP/2 ping, up to the default of 10 s. Whatever it is, the channel
+    /// closes its connection after 15 s of silence.
+    fn ping_interval(&self) -> Duration {
+        KEEPALIVE_INTERVAL
+    }
     /// Binds to `address`.
     fn listen(&self, address: String) -> BoxFuture<'static, io::Result<Box<dyn Listener>>>;
 }
@@ -269,26 +274,28 @@ fn timed_out(message: &str) -> io::Error {
 /// Creates a tonic channel to `address` over `net`. It connects lazily and resolves the name again on each reconnect.
 pub fn channel(net: Arc<dyn Net>, address: &str) -> Result<Channel, tonic::transport::Error> {
     let to = address.to_owned();
-    connect(address, move || net.dial(to.clone()))
+    connect(address, net.ping_interval(), move || net.dial(to.clone()))
 }
 
 /// Like [`channel`], but the peer must be the node `name`. See [`Net::dial_node`].
 pub fn channel_to_node(net: Arc<dyn Net>, address: &str, name: &str) -> Result<Channel, tonic::transport::Error> {
     let to = address.to_owned();
     let name = name.to_owned();
-    connect(address, move || net.dial_node(to.clone(), &name))
+    connect(address, net.ping_interval(), move || net.dial_node(to.clone(), &name))
 }
 
 fn connect(
     address: &str,
+    ping_interval: Duration,
     dial: impl Fn() -> BoxFuture<'static, io::Result<Stream>> + Send + Sync + 'static,
 ) -> Result<Channel, tonic::transport::Error> {
+    let ping_interval = ping_interval.min(KEEPALIVE_INTERVAL);
     // `Net` handles TLS, so tonic sees plaintext.
     let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{address}"))?
         .initial_stream_window_size(4 << 20)
         .initial_connection_window_size(16 << 20)
-        .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
-        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+        .http2_keep_alive_interval(ping_interval)
+        .keep_alive_timeout(SILENCE_MAX.saturating_sub(ping_interval))
         // Detects a dead connection before the first call after an idle period.
         .keep_alive_while_idle(true);
     let connector = tower::service_fn(move |_: http::Uri| {

@@ -59,6 +59,8 @@ pub enum Consistency {
     Linearizable,
     /// Served by the nearest replica, which reports its staleness.
     Local,
+    /// Like `Local`, but served by the presumed leader, which alone knows the tickets in its memory.
+    Leader,
 }
 
 /// The answer to a query, and how fresh it is.
@@ -127,7 +129,7 @@ pub trait LocalReplicas: ShardData {
     /// Whether this node believes that it leads the shard. Two nodes may briefly both do so.
     fn is_leader(&self, shard: ShardId) -> bool;
     /// Completes when `aggregate` may have changed since this call, or after `timeout_ms`. Read again in either case.
-    /// Call this before reading, so that no change is missed.
+    /// Call this before reading, so that no change is missed. A timeout of `u64::MAX` costs no timer.
     fn changed(&self, shard: ShardId, aggregate: Aggregate, timeout_ms: u64) -> BoxFuture<'static, ()>;
     /// The log index up to which [`Self::changed`] has announced the shard's changes. `None` while no replica supplies
     /// them; its futures then complete when one does.

@@ -3,6 +3,7 @@ import { isSame } from '../client/state.js';
 import { KindredError, messageOf } from '../errors.js';
 import type { Kindred } from '../kindred.js';
 import type { LinkClient } from '../link.js';
+import { isInLine } from '../rpc/status.js';
 import type { Diagnosis, ServiceStatus } from '../status/types.js';
 import type { DeviceDescription, Failure, Pairing, Session, State } from '../types.js';
 import { pollStatus } from './outage.js';
@@ -82,6 +83,11 @@ export class Flow {
   /** Whether it is still unknown if this browser is linked. */
   get isStarting(): boolean {
     return this.#stage === 'starting';
+  }
+
+  /** Whether the service has no room for the pairing yet. That needs neither a warning nor a diagnosis. */
+  get isInLine(): boolean {
+    return this.state?.pairing?.step === 'opening' && isInLine(this.state.busy);
   }
 
   /** The pairing to show, which is a placeholder while the action that opens it is in progress. */
@@ -202,7 +208,7 @@ export class Flow {
     const session = (this.session = isInDoubt ? undefined : state?.session);
     this.isAsking = !session && this.account === '' && needsAccount(this.#error ?? stored);
     const failure = (this.failure = session || this.isAsking ? undefined : (this.#error ?? stored));
-    this.#diagnose(failure, state?.status === 'pairing' && state.connection === 'reconnecting');
+    this.#diagnose(failure, state?.status === 'pairing' && state.connection === 'reconnecting' && !this.isInLine);
     this.#pollWhileUnlinked();
     this.#host.onChange();
     if (session && session.id !== lastSession?.id) {

@@ -38,7 +38,7 @@ export function linkView(flow: Flow, t: Translator): Child[] {
   const isNoise = isUnscanned && (diagnosis === 'pending' || diagnosis?.cause === 'UNKNOWN');
   return [
     outageView(flow.status, t),
-    notice(failure ? undefined : flow.state, diagnosis, t),
+    notice(failure || flow.isInLine ? undefined : flow.state, diagnosis, t),
     icon &&
       h(
         'svg',
@@ -64,6 +64,7 @@ function screen(flow: Flow, t: Translator): Screen {
   if (flow.isStarting) return { title: t.text('checking'), text: [], body: [placeholder('qr')] };
   if (flow.isAsking) return askAccount(flow, t);
   if (failure) return failed(failure, flow, t);
+  if (pairing && flow.isInLine) return inLine(pairing, t);
   if (pairing?.step === 'approved') {
     return { icon: 'check', title: t.text('approvedTitle'), text: [t.text('approvedText')], body: [spinner()] };
   }
@@ -120,6 +121,11 @@ function offer({ method, qr, code, refreshAt, expiresAt }: Pairing, flow: Flow, 
     body: qr && !isStale ? [qrCode(qr, t.text('qrLabel')), remaining, h('slot', { name: 'below-qr' })] : [waiting],
     actions: [button('useCode', () => flow.useCode(), t)],
   };
+}
+
+/** It has no countdown, because the next attempt may only renew the place. */
+function inLine({ method }: Pairing, t: Translator): Screen {
+  return { title: t.text('lineTitle'), text: [t.text('lineText')], body: [placeholder(method, t.text('noReload'))] };
 }
 
 function askAccount(flow: Flow, t: Translator): Screen {

@@ -4,6 +4,8 @@ import type { Child } from './dom.js';
 /** The English texts. A name in braces stands for a value. */
 export const TEXTS = {
   opening: 'Getting a code…',
+  lineTitle: 'You are in line',
+  lineText: 'Many people are signing in right now. Keep this page open, and your code will appear here.',
   qrTitle: 'Scan with your phone',
   qrText: 'Open the app on your phone, and scan this code.',
   qrLabel: 'QR code',

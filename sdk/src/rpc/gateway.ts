@@ -3,7 +3,7 @@ import type { MessageInitShape, MessageShape } from '@bufbuild/protobuf';
 import { Scope, sleep } from '../concurrency/abort.js';
 import { Observable } from '../concurrency/observable.js';
 import { hasReason, KindredError, toFailure } from '../errors.js';
-import { ATTEMPT_TIMEOUT_MS, REPAIRS_MAX, STREAM_IDLE_MS } from '../limits.js';
+import { ATTEMPT_TIMEOUT_MS, REPAIRS_MAX, RESTART_GRACE_MS, STREAM_IDLE_MS } from '../limits.js';
 import type { Busy, Fetch } from '../types.js';
 import { Backoff } from './backoff.js';
 import { Transport } from './grpc-web.js';
@@ -181,6 +181,7 @@ class Retries {
   #repairs = 0;
   #last?: KindredError;
   #mayHaveApplied = false;
+  #graceEndsMs = 0;
 
   constructor(
     private readonly url: string,
@@ -205,8 +206,16 @@ class Retries {
     // Once repairs have proved useless, each delay is followed by only one.
     this.#repairs = this.#repairs > REPAIRS_MAX ? REPAIRS_MAX - 1 : 0;
     this.#last = error;
+    const { reconnect } = error.metadata;
+    if (reconnect === 'now' && performance.now() >= this.#graceEndsMs) {
+      this.#graceEndsMs = performance.now() + RESTART_GRACE_MS;
+      return this.reset();
+    }
+    // The gateway is back, and knows better than the backoff when it will have room.
+    if (reconnect === 'paced') this.backoff.reset();
     const delayMs = this.backoff.nextMs(error.retryAfterMs);
-    this.observer.onRetry?.(error, Math.round(Date.now() + delayMs));
+    const isOutage = performance.now() + delayMs > this.#graceEndsMs;
+    if (isOutage) this.observer.onRetry?.(error, Math.round(Date.now() + delayMs));
     await sleep(delayMs, this.signal).catch(() => {
       throw this.#abortReason(error);
     });

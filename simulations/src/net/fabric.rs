@@ -450,7 +450,7 @@ impl Core {
 /// Whether `path` is a client call that changes state.
 pub(super) fn is_mutation(path: &str) -> bool {
     let method = path.rsplit('/').next().unwrap_or_default();
-    let reads = ["Get", "List", "Validate", "Why", "Watch", "Multiplex", "Reconcile", "Export", "Check"];
+    let reads = ["Get", "List", "Validate", "Why", "Watch", "Multiplex", "Relay", "Reconcile", "Export", "Check"];
     !path.starts_with("/kindred.raft.") && !reads.iter().any(|read| method.starts_with(read))
 }
 

@@ -4,7 +4,8 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use http::Request;
+use http::{Request, Response};
+use kindred_admission::{CREDIT_METADATA, Credit, WaitingRoom};
 use kindred_wire::caller::{CLIENT_ADDRESS_METADATA, ORIGIN_METADATA, PLACE_METADATA, Role};
 use kindred_wire::calls::CallService;
 use kindred_wire::net::{Listener, Net, Stream};
@@ -16,6 +17,8 @@ use tower::ServiceExt as _;
 pub struct ViaGateway {
     pub net: Arc<dyn Net>,
     pub address: Option<Ipv4Addr>,
+    /// Exchanges claims and credit with the node. `None` for a gateway that knows no credit.
+    pub room: Option<Arc<WaitingRoom>>,
 }
 
 /// The place that gateways report for a client.
@@ -43,10 +46,24 @@ impl Net for ViaGateway {
 
     fn calls(&self, address: &str) -> Option<CallService> {
         let headers = self.address.and_then(metadata_of).unwrap_or_default().into_headers();
-        Some(CallService::new(self.net.calls(address)?.map_request(move |mut request: Request<Body>| {
+        let room = self.room.clone();
+        let service = self.net.calls(address)?.map_request(move |mut request: Request<Body>| {
             request.extensions_mut().insert(Role::Gateway);
             request.headers_mut().extend(headers.clone());
+            if let Some(room) = room.as_ref().filter(|_| request.uri().path().ends_with("/OpenTicket"))
+                && let Ok(claim) = room.claim().to_string().parse()
+            {
+                request.headers_mut().insert(CREDIT_METADATA, claim);
+            }
             request
+        });
+        let room = self.room.clone();
+        Some(CallService::new(service.map_response(move |response: Response<Body>| {
+            let credit = response.headers().get(CREDIT_METADATA).and_then(|value| Credit::parse(value.to_str().ok()?));
+            if let Some((room, credit)) = room.zip(credit) {
+                room.set_credit(credit);
+            }
+            response
         })))
     }
 

@@ -41,7 +41,7 @@
 //! drills = ["budgets"]           # further drills, in every seed
 //! events = true                  # a consumer of WatchEvents, and a webhook endpoint with faults of its own
 //! successions = true             # accounts whose primary signs out, approves a new phone or registers again
-//! long_watches = true            # for each account, a watch that stays on its node; half are multiplexed
+//! long_watches = true            # for each account, two watches that stay on their node
 //! exhaustive = true              # adds random commands without nodes, and the gates `reach` and `checkers`
 //!
 //! [admission]                    # default: the production limits
@@ -187,6 +187,7 @@
 //! | `start`, `drain`, `undrain`, `decommission`, `recover` | `at` | |
 //! | `retire` (stop a decommissioned node), `settle` (await placement) | `at`, `for` | `ok`, `NOT_YET` |
 //! | `vote_at_home` | `home` | |
+//! | `log_tickets` | | |
 //! | `cluster_version` | | a number |
 //!
 //! A handoff status is the owner of its stall (`SOURCE`, `COMPANION`, `SERVER`), or else its state, such as
@@ -231,6 +232,7 @@
 //! | `cluster_version` | A member does not support a stored version, or the version fell (I25) |
 //! | `member_deleted` | A node deleted an undamaged replica that was in its shard's committed membership (I37) |
 //! | `node_not_serving` | After healing, a node gave no verdict on a validation for 10 s (I38) |
+//! | `renewal_interval` | After healing, a node's tokens did not follow the renewal interval for 10 s (I62) |
 //! | `assigned_too_early` | A shard has an assignment before the upgrade is finalized and placement is enabled |
 //! | `too_many_moves` | A shard began to copy while four others did, and no fault was active (I41) |
 //! | `misplaced` | 60 s after healing, replicas or leaders are not where the policies and an even spread put them |

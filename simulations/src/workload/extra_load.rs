@@ -13,6 +13,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::checks::renewal_interval;
 use super::clients::Clients;
 use super::operations::{account_migration, forgery, inspection, life_cycle, pins, registration, single_attempts};
 use super::run_state::Phase;
@@ -23,6 +24,7 @@ const RNG_STREAM: u64 = 1_200;
 const LIFE_CYCLE_RNG_STREAM: u64 = 1_290;
 const INSPECTION_RNG_STREAM: u64 = 1_291;
 const SINGLE_ATTEMPT_RNG_STREAM: u64 = 1_292;
+const RENEWAL_INTERVAL_RNG_STREAM: u64 = 1_287;
 /// The delay between attempts. The regular clients already flood a cluster that is down with retries.
 const BACKOFF: Duration = Duration::from_secs(1);
 /// The reserve works while fewer calls than this have succeeded, in percent. A run is vacuous below 50.
@@ -52,11 +54,13 @@ pub async fn run(clients: &Clients, spec: &WorkloadSpec) {
     let accounts = (0..RESERVE_ACCOUNTS).map(|index| reserve.run(index));
     let migrations = spec.plan.iter().map(|planned| account_migration::reach_failpoint(clients, &driver, planned));
     // Unlike `join!`, the set polls only the tasks that were woken.
-    let tasks: [LocalBoxFuture<'_, ()>; 6] = [
+    let tasks: [LocalBoxFuture<'_, ()>; 8] = [
         Box::pin(run_short_lived(clients, &driver, spec.rng(RNG_STREAM))),
         Box::pin(life_cycle::run(clients, &driver, spec.reuses_deleted_ids, spec.rng(LIFE_CYCLE_RNG_STREAM))),
         Box::pin(inspection::run(clients, spec.rng(INSPECTION_RNG_STREAM))),
         Box::pin(single_attempts::run(clients, &driver, spec.rng(SINGLE_ATTEMPT_RNG_STREAM)).map(drop)),
+        Box::pin(super::operations::ticket_setting::run(clients, spec)),
+        Box::pin(renewal_interval::change(clients, spec.rng(RENEWAL_INTERVAL_RNG_STREAM))),
         Box::pin(join_all(accounts).map(drop)),
         Box::pin(join_all(migrations).map(drop)),
     ];

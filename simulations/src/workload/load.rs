@@ -120,7 +120,9 @@ impl SimAccount {
             (Action::Deny | Action::Cancel, ..) => self.drop_ticket(actor, at, action == Action::Deny).await,
             (Action::CancelLate, ..) => {
                 let after = Duration::from_millis(rng.random_range(0..120));
-                self.cancel_late(actor, &LinkOptions { companion_at: at, ..options }, after).await;
+                let options = LinkOptions { companion_at: at, ..options };
+                self.cancel_late(actor, &options, after).await;
+                Box::pin(self.cancel_during_scan(actor, &options, after)).await;
             }
             (Action::ApproveLate, ..) => self.approve_late(actor, &LinkOptions { companion_at: at, ..options }).await,
             (Action::LinkAgain, ..) => match self.past_tickets().choose(rng) {

@@ -40,7 +40,7 @@ use kindred_check::checkers::cluster::liveness::SERVE;
 use kindred_core::env::Env;
 use rand::RngExt as _;
 
-use self::checks::{backups, final_checks, outcomes, retired_keys, routing};
+use self::checks::{backups, final_checks, outcomes, renewal_interval, retired_keys, routing};
 use self::clients::account::SimAccount;
 use self::clients::{Clients, NodeClients};
 use self::run_state::{Phase, RunState};
@@ -125,6 +125,7 @@ async fn run_phases(run_state: &RunState, clients: &Arc<Clients>, spec: &Rc<Work
         let node = rng.random_range(0..clients.node_count());
         match SimAccount::register(clients, "last", home, spec.accounts).await {
             Some(last) => {
+                Box::pin(renewal_interval::check_every_node(&last)).await;
                 let handoff = Box::pin(handoffs::check_completion(clients, spec));
                 _ = tokio::join!(
                     Box::pin(outcomes::end_tickets(&last, node)),

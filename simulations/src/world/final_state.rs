@@ -36,13 +36,13 @@ impl World {
         applied::records(self.nodes.get(replica.node)?.disk().as_ref(), replica.shard)
     }
 
-    /// Each replica's tickets, as history notes.
+    /// Each replica's tickets, on disk and in memory, as history notes.
     pub fn tickets(&self) -> Vec<Note> {
         let mut notes = Vec::new();
         for sim_node in self.member_nodes() {
             for (shard, _) in self.map.shards() {
                 let Some((_, pairs)) = state(sim_node, shard) else { continue };
-                let tickets: Vec<StoredTicket> = pairs
+                let mut tickets: Vec<StoredTicket> = pairs
                     .iter()
                     .filter_map(|(key, value)| match keys::parse_state(key).ok()? {
                         (_, _, key @ Key::Ticket(_)) => match decode_record(&key, value).ok()? {
@@ -52,6 +52,10 @@ impl World {
                         _ => None,
                     })
                     .collect();
+                let replicas = sim_node.replicas().map(|replicas| replicas.all()).unwrap_or_default();
+                for replica in replicas.iter().filter(|replica| replica.shard() == shard) {
+                    tickets.extend(replica.state.tickets_in_memory().iter().map(|ticket| stored_ticket(ticket)));
+                }
                 if !tickets.is_empty() {
                     notes.push(Note::Tickets { shard: shard.0, node: sim_node.name.clone(), tickets });
                 }

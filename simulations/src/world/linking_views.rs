@@ -11,9 +11,15 @@ use crate::world::{EventKind, World};
 pub(super) struct LinkingView {
     revision: u64,
     state: LinkingState,
+    holds_tickets: bool,
 }
 
 impl World {
+    /// Whether any running node's settings let it hold unscanned tickets in memory.
+    pub fn holds_tickets(&self) -> bool {
+        self.linking_views.values().any(|view| view.holds_tickets)
+    }
+
     /// Runs after each step, so that a report is at most one step late.
     pub(super) fn observe_linking(&mut self) {
         for node in 0..self.nodes.len() {
@@ -23,6 +29,7 @@ impl World {
             if std::mem::replace(&mut view.revision, registry.version) == registry.version {
                 continue;
             }
+            view.holds_tickets = registry.settings.holds_tickets();
             let state = linking_state(&registry.linking);
             if view.state != state {
                 view.state = state.clone();

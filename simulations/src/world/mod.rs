@@ -4,7 +4,7 @@
 //!   World ─┬─ network: turmoil ("tonic"), or lockstep runtimes that exchange whole messages ("messages")
 //!          ├─ node: disk, clock and kill switch, which outlive each process
 //!          ├─ fault_injection: inject, heal, and scheduled restarts
-//!          ├─ checks: failures, repairs, low disk space, early elections, cluster version, handoffs, placement
+//!          ├─ checks: failures, repairs, low disk space, elections, reads, cluster version, handoffs, placement
 //!          └─ observer: leaders, installed snapshots, applied entries
 //! ```
 //!
@@ -38,6 +38,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use kindred_admission::WaitingRoom;
 use kindred_client::Client;
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::env::Env;
@@ -115,6 +116,8 @@ impl World {
     /// Creates a world with empty disks and no running node.
     pub fn new(setup: Setup) -> Result<Self, SimError> {
         kindred_replica::raft::runtime::seed(setup.seed);
+        let checks = checks::Checks::default();
+        checks.consensus.install();
         let traffic: Arc<TrafficDigest> = Arc::default();
         let mut network = SimNetwork::new(&setup, &traffic);
         let mut sim_nodes = Vec::new();
@@ -149,7 +152,7 @@ impl World {
             upgrade: upgrades::Upgrade::default(),
             observer,
             linking_views: BTreeMap::new(),
-            checks: checks::Checks::default(),
+            checks,
             restarts: 0,
             failpoint_crashes: BTreeMap::new(),
             nodes: sim_nodes,
@@ -500,7 +503,13 @@ impl ClientConnector {
 
     /// Like [`Self::connect`], but with the role of a gateway, which relays calls from `address`.
     pub fn connect_as_gateway(&self, address: Option<Ipv4Addr>) -> Result<Client, kindred_client::Error> {
-        Self { net: Arc::new(ViaGateway { net: self.net.clone(), address }), ..self.clone() }.connect()
+        Self { net: Arc::new(ViaGateway { net: self.net.clone(), address, room: None }), ..self.clone() }.connect()
+    }
+
+    /// Like [`Self::connect_as_gateway`], for a gateway whose `room` follows the node's credit.
+    pub fn connect_with_credit(&self, room: Arc<WaitingRoom>) -> Result<Client, kindred_client::Error> {
+        let net = ViaGateway { net: self.net.clone(), address: None, room: Some(room) };
+        Self { net: Arc::new(net), ..self.clone() }.connect()
     }
 
     /// A channel to the first address. Like [`Self::connect`], call this on the client's host.

@@ -4,6 +4,7 @@
 mod cross_region;
 mod deletion;
 mod determinism;
+mod held_tickets;
 mod log_purge;
 mod mutants;
 mod recovery;

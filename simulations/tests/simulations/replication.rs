@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use kindred_client::request_id;
+use kindred_client::revocations::Feed;
 use kindred_core::id::ShardId;
 use kindred_simulations::faults::Injection;
 use kindred_simulations::scenarios::owner::Owner;
@@ -176,6 +177,56 @@ fn silent_leader_is_replaced_by_the_election_timeout() {
     world.run_for(Duration::from_secs(15)).unwrap();
     assert_ne!(world.leader(BOSTON).map(|(leader, _)| leader), Some(1));
     assert_eq!(early_elections(&world), 0);
+}
+
+/// Repeats a write through node 0 while Boston's leader hangs. Its stream would close only after 2 s.
+#[test]
+fn forwarded_write_leaves_a_hung_leader_once_it_is_replaced() {
+    let mut setup = Setup::new(11, Network::Messages);
+    (setup.raft_settings.election_min_ms, setup.raft_settings.election_max_ms) = (250, 500);
+    setup.raft_settings.heartbeat_ms = 75;
+    let mut world = start(setup);
+    let connector = world.connector("writer", &[0]);
+    let env = world.env(1);
+    let writes = Arc::new(AtomicU64::new(0));
+    let written = writes.clone();
+    world.client("writer", async move {
+        let client = connector.connect()?;
+        let owner = Owner::register(&client, env.clone(), "ann", "boston").await?;
+        for limit in [5, 6].into_iter().cycle() {
+            client.set_limit(&owner.phone, limit, request_id(&env)).await?;
+            written.fetch_add(1, Ordering::Relaxed);
+        }
+        Ok(())
+    });
+    world.run_for(Duration::from_secs(1)).unwrap();
+    assert!(continues_without_node_1(&mut world, &writes, Duration::from_millis(1_700)));
+}
+
+#[test]
+fn revocation_feed_leaves_a_hung_node_after_two_missed_heartbeats() {
+    let mut world = start(Setup::new(12, Network::Messages));
+    let connector = world.connector("gateway", &[1, 0]);
+    let events = Arc::new(AtomicU64::new(0));
+    let received = events.clone();
+    world.client("gateway", async move {
+        let mut feed = Feed::follow(&connector.connect()?, BTreeMap::new());
+        loop {
+            feed.next().await;
+            received.fetch_add(1, Ordering::Relaxed);
+        }
+    });
+    world.run_for(Duration::from_secs(8)).unwrap();
+    assert!(continues_without_node_1(&mut world, &events, Duration::from_secs(3)));
+}
+
+/// Pauses node 1, lets its last messages arrive, and returns whether `count` then grows `within` this time.
+fn continues_without_node_1(world: &mut World, count: &AtomicU64, within: Duration) -> bool {
+    world.pause(1).unwrap();
+    world.run_for(Duration::from_millis(200)).unwrap();
+    assert!(count.swap(0, Ordering::Relaxed) > 0);
+    world.run_for(within).unwrap();
+    count.load(Ordering::Relaxed) > 0
 }
 
 /// The timeouts have almost no spread, so both survivors campaign at about the same time. If neither withdrew, most

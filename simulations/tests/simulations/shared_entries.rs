@@ -44,16 +44,18 @@ fn settlements_and_acknowledgements_share_the_entries_of_other_commands() {
     let settlements = commands(|command| matches!(command, Command::Settle { .. }));
     assert!(settlements.abs_diff(sagas) <= PAIRINGS / 10, "{settlements} settlements of {sagas} sagas");
 
-    let is_deferrable = |command: &Command| matches!(command, Command::Settle { .. } | Command::AckEffects { .. });
+    let is_deferrable = |command: &Command| {
+        matches!(command, Command::StoreTicket(_) | Command::Settle { .. } | Command::AckEffects { .. })
+    };
     let unshared = entries.values().filter(|commands| commands.iter().all(|it| is_deferrable(&it.command))).count();
     // Most of these come after the last pairing, when no other command is left.
     assert!(unshared <= PAIRINGS / 3, "{unshared} entries only settle or acknowledge {sagas} sagas");
     let has_lingered = |commands: &&Vec<Invocation>| {
         let awaited: Vec<_> = commands.iter().map(|it| &it.command).filter(|it| !is_deferrable(it)).collect();
-        matches!(awaited[..], [Command::Open { .. } | Command::Scan { .. }, _, ..])
+        matches!(awaited[..], [Command::Scan { .. }, _, ..])
     };
     let lingered = entries.values().filter(has_lingered).count();
-    assert!(lingered >= PAIRINGS / 5, "only {lingered} new tickets and scans waited for another command");
+    assert!(lingered >= PAIRINGS / 10, "only {lingered} scans waited for another command");
     assert!(entries.len() <= 4 * PAIRINGS, "{} entries for {PAIRINGS} pairings", entries.len());
     assert_eq!(run.world.violations(), []);
 }

@@ -122,6 +122,7 @@ fn watches_on_a_node_that_is_cut_off_end_in_time_and_without_a_heartbeat() {
         assert!(summary["checkers"][rule]["judged"].as_u64() > Some(0), "{rule}: {summary:#}");
     }
     assert!(summary["rpcs"]["kindred.edge.v1.Watches/Multiplex"].as_u64() > Some(0), "{summary:#}");
+    assert!(summary["rpcs"]["kindred.edge.v1.Watches/Relay"].as_u64() > Some(0), "{summary:#}");
 }
 
 #[test]

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use anyhow::Context as _;
 use kindred_cli::cluster::REGIONS;
 use kindred_cli::output::{self, Output, table};
 use kindred_cli::records::json_list;
@@ -11,7 +10,7 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use crate::harness::{ClusterArgs, Harness, count_new_terms, print_status, spinner};
-use crate::loadgen::cpu::{CpuTimer, resident_bytes};
+use crate::loadgen::cpu::resident_bytes;
 
 /// Delay before measuring, so that leaders move to their home regions and startup writes are cleaned up.
 const SETTLE_TIME: Duration = Duration::from_secs(10);
@@ -70,10 +69,8 @@ async fn measure_idle(args: &Args, env: &Env, shards: u32) -> anyhow::Result<Idl
     sleep(SETTLE_TIME).await;
     let before = harness.wait_caught_up().await?;
     let terms = harness.terms().await;
-    let timers: Vec<_> = harness.pids().into_iter().map(|pid| CpuTimer::start(vec![pid])).collect();
-    sleep(Duration::from_secs(args.seconds.into())).await;
-    let cores = timers.into_iter().map(|timer| timer.stop().server_cores()).collect();
-    let memory = harness.pids().into_iter().map(resident_bytes).collect::<Option<_>>().context("a node has exited")?;
+    let cores = harness.idle_cores(Duration::from_secs(args.seconds.into())).await;
+    let memory = harness.memory(resident_bytes)?;
     let new_terms = count_new_terms(&terms, &harness.terms().await);
     let entries = harness.check_all_applied(&before).await?;
     bar.finish_and_clear();

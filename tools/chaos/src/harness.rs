@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use kindred_check::checkers::pairing::held_tickets::IN_MEMORY;
 use kindred_check::{Note, Recorder};
 use kindred_cli::cluster::{Cluster, Layout, Options, Topology};
 use kindred_cli::failpoints::FailpointClients;
@@ -109,6 +110,10 @@ impl<'a> Run<'a> {
             admission: kindred_cli::config::Admission::default(),
         };
         let cluster = Cluster::start_with_layout(options, layout, &env).await?;
+        // A cluster that an earlier release has created logs every ticket.
+        if self.binary.is_none() {
+            self.recorder.note("cluster", Note::Step { name: IN_MEMORY.into(), ms: 0 });
+        }
         let failpoints =
             FailpointClients::new(&cluster.net, cluster.nodes.iter().map(|node| (&*node.name, &*node.gateway)))?;
         let connect = |addresses: &[String]| Client::connect(cluster.net.clone(), addresses);

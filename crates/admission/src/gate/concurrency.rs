@@ -132,6 +132,11 @@ impl ShardLimit {
         self.substitute.or(self.baseline).map(|baseline| self.target_for(baseline))
     }
 
+    /// The longest commit without overload: the command's own entry, and the one in flight before it.
+    pub(super) fn unloaded_latency(&self) -> Option<Duration> {
+        self.substitute.or(self.baseline).map(|baseline| Duration::from_secs_f64(2.0 * baseline))
+    }
+
     fn target_for(&self, baseline: f64) -> f64 {
         (self.latency_factor * baseline).min(DISTANT_FACTOR * baseline + QUEUEING_MAX)
     }

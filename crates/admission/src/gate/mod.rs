@@ -185,6 +185,16 @@ impl Gate {
         passes.remove(&device.into()).is_some()
     }
 
+    /// The part of a commit's `latency` that load has caused. `None` until the shard's usual latency is known.
+    pub fn commit_delay(&self, shard: u32, latency: Duration) -> Option<Duration> {
+        self.scheduler.lock().unloaded_latency(shard).map(|unloaded| latency.saturating_sub(unloaded))
+    }
+
+    /// Whether the shard seems to have no leader, so that a wait for it is no sign of overload.
+    pub fn is_stalled(&self, shard: u32) -> bool {
+        self.scheduler.lock().is_stalled(shard)
+    }
+
     pub fn status(&self) -> GateStatus {
         self.scheduler.lock().status()
     }

@@ -127,6 +127,14 @@ impl Scheduler {
         GateStatus { limit: self.node.limit.get(), writes: self.node.limit.in_flight(), queued: self.waiting.len() }
     }
 
+    pub(super) fn unloaded_latency(&self, shard: u32) -> Option<Duration> {
+        self.shards.get(&shard)?.writes.unloaded_latency()
+    }
+
+    pub(super) fn is_stalled(&self, shard: u32) -> bool {
+        self.shards.get(&shard).is_some_and(|shard| shard.is_stalled)
+    }
+
     pub(super) fn set_incident_rate(&mut self, per_second: Option<NonZeroU32>) {
         if self.incident.as_ref().map(|(rate, _)| *rate) != per_second {
             self.incident = per_second.map(|rate| (rate, RateLimit::per_second(Scope::Incident, rate, &self.clock)));

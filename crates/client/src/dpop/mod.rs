@@ -2,7 +2,7 @@
 //! token is useless.
 //!
 //! ```text
-//!   request ─► proof: format, signature, method, URL, token hash ─► nonce ─► token, with the proven key ─► first use?
+//!   request ─► proof: format, method, URL, token hash, nonce ─► signature ─► token, with the proven key ─► first use?
 //!              └───────────────────── Verifier::verify ──────────────────┘   └── the caller's check ──┘   ::consume
 //! ```
 //!
@@ -62,6 +62,10 @@ pub const JTI_BYTES_MAX: usize = 256;
 pub const NONCE_TTL_MS: i64 = 5 * 60_000;
 /// Without nonces, how far a proof's `iat` may be from the verifier's clock, in either direction.
 pub const IAT_LEEWAY_MS: i64 = 60_000;
+/// Lifetime of a nonce in [`Verifier::verify_for_stream`].
+const STREAM_NONCE_TTL_MS: i64 = 12 * 3_600_000;
+/// Capacity of the replay cache for streams, unless [`Options::proofs_max`] is lower.
+const STREAM_PROOFS_MAX: usize = 262_144;
 const QUOTED_METHOD_CHARS_MAX: usize = 16;
 
 /// Configuration of a [`Verifier`].
@@ -108,6 +112,13 @@ pub struct Proof {
     id: ProofId,
     /// The time of the nonce or, without nonces, `iat`.
     issued_ms: i64,
+    purpose: Purpose,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Purpose {
+    Request,
+    Stream,
 }
 
 impl Proof {
@@ -129,6 +140,7 @@ pub struct Verifier {
     origins: Vec<Origin>,
     nonces: Option<Nonces>,
     used: Mutex<ReplayCache>,
+    used_for_streams: Mutex<ReplayCache>,
 }
 
 impl Verifier {
@@ -145,7 +157,9 @@ impl Verifier {
         let lifetime_ms = if nonces.is_some() { NONCE_TTL_MS } else { IAT_LEEWAY_MS };
         let floor_ms = if nonces.is_some() { i64::MIN } else { started_ms };
         let used = Mutex::new(ReplayCache::new(options.proofs_max, lifetime_ms, floor_ms));
-        Self { clock, required: options.required, origins: options.origins, nonces, used }
+        let streams_max = options.proofs_max.min(STREAM_PROOFS_MAX);
+        let used_for_streams = Mutex::new(ReplayCache::new(streams_max, STREAM_NONCE_TTL_MS, floor_ms));
+        Self { clock, required: options.required, origins: options.origins, nonces, used, used_for_streams }
     }
 
     /// Whether tokens without a proof are refused.
@@ -161,7 +175,7 @@ impl Verifier {
 
     /// The number of proofs in the replay cache.
     pub fn remembered(&self) -> usize {
-        self.used.lock().len()
+        self.used.lock().len() + self.used_for_streams.lock().len()
     }
 
     /// Runs all steps for a request of either scheme. `check_token` receives the proven key, which the token must be
@@ -188,12 +202,37 @@ impl Verifier {
     /// Checks the request's proof (RFC 9449 §4.3), whatever its scheme, and records nothing. The caller must then check
     /// the token with [`Proof::key`] as its holder and, if the token is genuine, call [`Self::consume`].
     pub fn verify(&self, request: &Request<'_>) -> Result<Proof, Error> {
-        let (key, claims) = match request.proofs[..] {
+        self.verify_for(Purpose::Request, request)
+    }
+
+    /// Like [`Self::verify`], for a read-only stream that stays open for hours. If the proof's `iat` is within
+    /// [`IAT_LEEWAY_MS`], its nonce may be 12 hours old, so a device needs no extra request to reopen the stream. The
+    /// proof is remembered as long. Whoever can sign such a proof in advance could as well keep the stream open.
+    ///
+    /// The two functions have separate replay caches, so all requests for one URL must use the same function.
+    pub fn verify_for_stream(&self, request: &Request<'_>) -> Result<Proof, Error> {
+        self.verify_for(if self.nonces.is_some() { Purpose::Stream } else { Purpose::Request }, request)
+    }
+
+    fn verify_for(&self, purpose: Purpose, request: &Request<'_>) -> Result<Proof, Error> {
+        let (signature, claims) = match request.proofs[..] {
             [] => return Err(Error::Missing),
             // A proxy may join repeated headers with commas.
-            [only] if !only.contains(',') => proof::verify(only)?,
+            [only] if !only.contains(',') => proof::parse(only)?,
             _ => return Err(Error::Repeated),
         };
+        match self.check_claims(purpose, request, &claims) {
+            // This refusal is routine and reveals nothing, so it is not worth a signature check.
+            Err(error) if error.needs_nonce() => Err(error),
+            issued_ms => {
+                let key = signature.verify()?;
+                Ok(Proof { key, id: ProofId::new(&key, &claims.id), issued_ms: issued_ms?, purpose })
+            }
+        }
+    }
+
+    /// Returns the proof's time for the replay cache.
+    fn check_claims(&self, purpose: Purpose, request: &Request<'_>, claims: &proof::Claims) -> Result<i64, Error> {
         if claims.method != request.method {
             return Err(Error::Method);
         }
@@ -206,12 +245,18 @@ impl Verifier {
             return Err(Error::TokenHash);
         }
         let now_ms = self.clock.now_ms();
-        let issued_ms = match &self.nonces {
-            Some(nonces) => nonces.issued_ms(claims.nonce.as_deref().ok_or(Error::NonceMissing)?, now_ms)?,
-            None if claims.issued_ms.abs_diff(now_ms) <= IAT_LEEWAY_MS.unsigned_abs() => claims.issued_ms,
-            None => return Err(Error::IssuedAt),
+        let is_recent = claims.issued_ms.abs_diff(now_ms) <= IAT_LEEWAY_MS.unsigned_abs();
+        let Some(nonces) = &self.nonces else {
+            return if is_recent { Ok(self.clock.to_cache_ms(claims.issued_ms)) } else { Err(Error::IssuedAt) };
         };
-        Ok(Proof { key, id: ProofId::new(&key, &claims.id), issued_ms: self.clock.to_cache_ms(issued_ms) })
+        let nonce = claims.nonce.as_deref().ok_or(Error::NonceMissing)?;
+        let ttl_ms = if purpose == Purpose::Stream && is_recent { STREAM_NONCE_TTL_MS } else { NONCE_TTL_MS };
+        let issued_ms = self.clock.to_cache_ms(nonces.issued_ms(nonce, now_ms, ttl_ms)?);
+        // Clients that poll can fill this cache in normal operation.
+        if purpose == Purpose::Stream && self.used_for_streams.lock().is_too_old(issued_ms) {
+            return Err(Error::NonceStale);
+        }
+        Ok(issued_ms)
     }
 
     /// Records the use of a proof, and fails if it is not the first. Anyone can make proofs, so call this only after
@@ -219,7 +264,8 @@ impl Verifier {
     pub fn consume(&self, proof: Proof) -> Result<(), Error> {
         let too_old = if self.nonces.is_some() { Error::NonceStale } else { Error::IssuedAt };
         let now_ms = self.clock.to_cache_ms(self.clock.now_ms());
-        self.used.lock().insert(proof.id, proof.issued_ms, now_ms).map_err(|refusal| match refusal {
+        let used = if proof.purpose == Purpose::Stream { &self.used_for_streams } else { &self.used };
+        used.lock().insert(proof.id, proof.issued_ms, now_ms).map_err(|refusal| match refusal {
             replay::Refusal::Seen => Error::Replayed,
             replay::Refusal::TooOld => too_old,
             replay::Refusal::Full => Error::Overloaded,
@@ -233,7 +279,7 @@ impl Verifier {
             .proofs
             .first()
             .filter(|_| matches!(error, Error::Url | Error::Method | Error::IssuedAt | Error::NonceStale));
-        let Some((_, claims)) = proof.and_then(|proof| proof::verify(proof).ok()) else { return error.to_string() };
+        let Some((_, claims)) = proof.and_then(|proof| proof::parse(proof).ok()) else { return error.to_string() };
         let method =
             |text: &str| text.chars().filter(char::is_ascii_alphabetic).take(QUOTED_METHOD_CHARS_MAX).collect();
         let (signed, expected, advice): (String, String, _) = match error {

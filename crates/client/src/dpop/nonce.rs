@@ -15,7 +15,7 @@ use hmac::{Hmac, KeyInit as _, Mac as _};
 use kindred_core::env::Env;
 use sha2::{Digest as _, Sha256, Sha512};
 
-use super::{Error, NONCE_TTL_MS};
+use super::Error;
 
 /// How far the clock of another replica may be ahead.
 const CLOCK_SKEW_MS_MAX: i64 = 5_000;
@@ -84,10 +84,10 @@ impl Nonces {
         URL_SAFE_NO_PAD.encode([&self.issuer[..], &time[..], &tag[..TAG_LEN]].concat())
     }
 
-    /// Returns when `nonce` was issued, if it is genuine and current.
-    pub(super) fn issued_ms(&self, nonce: &str, now_ms: i64) -> Result<i64, Error> {
+    /// Returns when `nonce` was issued, if it is genuine and at most `ttl_ms` old.
+    pub(super) fn issued_ms(&self, nonce: &str, now_ms: i64, ttl_ms: i64) -> Result<i64, Error> {
         let issued_ms = self.authenticate(nonce).ok_or(Error::NonceUnknown)?;
-        let is_current = (-CLOCK_SKEW_MS_MAX..=NONCE_TTL_MS).contains(&now_ms.saturating_sub(issued_ms));
+        let is_current = (-CLOCK_SKEW_MS_MAX..=ttl_ms).contains(&now_ms.saturating_sub(issued_ms));
         if is_current { Ok(issued_ms) } else { Err(Error::NonceStale) }
     }
 

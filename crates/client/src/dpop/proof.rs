@@ -65,8 +65,22 @@ pub(super) fn token_hash(token: &str) -> String {
     URL_SAFE_NO_PAD.encode(Sha256::digest(token))
 }
 
-/// Parses a proof and verifies its signature with the key in its header.
-pub(super) fn verify(proof: &str) -> Result<(PublicKey, Claims), Error> {
+/// The signature of a parsed proof.
+pub(super) struct Unverified<'a> {
+    key: PublicKey,
+    signed: &'a str,
+    signature: Signature,
+}
+
+impl Unverified<'_> {
+    /// Returns the key in the proof's header, if it has signed the proof.
+    pub(super) fn verify(self) -> Result<PublicKey, Error> {
+        let Self { key, signed, signature } = self;
+        if signatures::verify(&key, signed.as_bytes(), &signature) { Ok(key) } else { Err(Error::Signature) }
+    }
+}
+
+pub(super) fn parse(proof: &str) -> Result<(Unverified<'_>, Claims), Error> {
     if proof.len() > PROOF_BYTES_MAX {
         return Err(Malformed("it must be at most 8192 bytes long"));
     }
@@ -76,7 +90,7 @@ pub(super) fn verify(proof: &str) -> Result<(PublicKey, Claims), Error> {
     let key = header_key(&object(header).ok_or(not_jwt)?)?;
     let claims = claims(&object(payload).ok_or(not_jwt)?)?;
     let signature = Signature(decode(signature).ok_or(Error::Signature)?);
-    if signatures::verify(&key, signed.as_bytes(), &signature) { Ok((key, claims)) } else { Err(Error::Signature) }
+    Ok((Unverified { key, signed, signature }, claims))
 }
 
 fn object(part: &str) -> Option<Object> {

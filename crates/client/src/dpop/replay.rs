@@ -50,6 +50,10 @@ impl ReplayCache {
         self.ids.len()
     }
 
+    pub(super) fn is_too_old(&self, issued_ms: i64) -> bool {
+        issued_ms < self.floor_ms
+    }
+
     pub(super) fn insert(&mut self, id: ProofId, issued_ms: i64, now_ms: i64) -> Result<(), Refusal> {
         for _ in 0..EXPIRY_BATCH {
             self.drop_oldest_before(now_ms.saturating_sub(self.lifetime_ms));
@@ -57,7 +61,7 @@ impl ReplayCache {
         if self.ids.contains(&id) {
             return Err(Refusal::Seen);
         }
-        if issued_ms < self.floor_ms {
+        if self.is_too_old(issued_ms) {
             return Err(Refusal::TooOld);
         }
         if self.len() >= self.capacity {

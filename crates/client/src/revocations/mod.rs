@@ -60,6 +60,8 @@ pub use kindred_wire::pb::session::v1::{EndReason, Position};
 
 /// A stream that is idle for this long is abandoned. Nodes send a heartbeat every second.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same for a stream that has worked for that long, if there is another node. It has then missed two heartbeats.
+const FAILOVER_IDLE_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// The feed fails over if a node's data is older than this, but stays on each node at least this long. The minimum stay
 /// doubles after each failover that does not help: the shard itself is then at fault, and the other shards' events are
 /// still needed.
@@ -327,7 +329,9 @@ impl Feed {
             }
             polled
         });
-        let message = timeout_at(self.received_at + IDLE_TIMEOUT, next).await.map_err(timed_out)??;
+        let may_leave_early = self.client.nodes.count() > 1 && self.received_at >= self.opened_at + IDLE_TIMEOUT;
+        let idle_timeout = if may_leave_early { FAILOVER_IDLE_TIMEOUT } else { IDLE_TIMEOUT };
+        let message = timeout_at(self.received_at + idle_timeout, next).await.map_err(timed_out)??;
         self.received_at = Instant::now();
         message.ok_or_else(|| Status::unavailable("the node closed the revocation feed"))
     }

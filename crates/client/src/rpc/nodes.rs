@@ -34,7 +34,7 @@ impl Client {
         Ok(self.call(message, async |c, r| AdminClient::new(c).finalize_upgrade(r).await).await?.cluster_version)
     }
 
-    /// Changes the value of a shared setting that nodes must have when they start.
+    /// Changes a setting that all nodes share. If their configuration has it too, they must then restart with it.
     pub async fn set_cluster_setting(&self, key: &str, value: &str) -> Result<(), Error> {
         let message = pb::SetClusterSettingRequest { key: key.to_owned(), value: value.to_owned() };
         self.call(message, async |c, r| AdminClient::new(c).set_cluster_setting(r).await).await.map(drop)

@@ -9,6 +9,7 @@ pub mod membership;
 pub mod new_region;
 pub mod placement;
 pub mod registry;
+pub mod renewal;
 pub mod settings;
 pub mod shard_map;
 pub mod slots;

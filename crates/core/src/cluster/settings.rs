@@ -15,6 +15,14 @@ pub const SHARDS_PER_REGION: &str = "cluster.shards_per_region";
 pub const ISSUER: &str = "tokens.issuer";
 /// The key that configures Token Status Lists.
 pub const STATUS_LISTS: &str = "tokens.status_lists";
+/// Where a QR ticket is kept until its scan: [`IN_MEMORY`], or by default [`IN_LOG`]. No node configures it.
+pub const UNSCANNED_TICKETS: &str = "pairing.unscanned_tickets";
+pub const IN_MEMORY: &str = "memory";
+pub const IN_LOG: &str = "log";
+/// The key of the [renewal interval](crate::cluster::renewal). No node configures it.
+pub const RENEWAL_INTERVAL: &str = "tokens.renewal_interval";
+/// When an operator last changed that interval, in ms since the Unix epoch.
+pub const RENEWAL_INTERVAL_CHANGED: &str = "tokens.renewal_interval_changed_ms";
 /// The [features](crate::cluster::features) that a node's configuration enables. The registry does not record it.
 pub const ENABLED_FEATURES: &str = "[upgrade]";
 /// Recorded when an upgrade from cluster version 1 is finalized. No node configures it.
@@ -28,6 +36,8 @@ pub const RESTORED_SINGLE_NODE: &str = "cluster.restored_single_node";
 pub const FIXED: [&str; 3] = [CLUSTER_ID, REGIONS, SHARDS_PER_REGION];
 /// Settings that an operator may change, first in the node registry and then on each node.
 pub const CHANGEABLE: [&str; 2] = [ISSUER, STATUS_LISTS];
+/// All settings that an operator may change in the node registry.
+pub const SETTABLE: [&str; 4] = [ISSUER, STATUS_LISTS, RENEWAL_INTERVAL, UNSCANNED_TICKETS];
 
 /// Values by configuration key. An optional setting that is not set has an empty value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -94,6 +104,11 @@ impl Settings {
     /// Whether these recorded settings are those of a cluster that began at cluster version 1.
     pub fn is_upgraded(&self) -> bool {
         self.0.contains_key(UPGRADED_FROM)
+    }
+
+    /// Whether these recorded settings let leaders hold unscanned QR tickets in memory.
+    pub fn holds_tickets(&self) -> bool {
+        self.0.get(UNSCANNED_TICKETS).is_some_and(|place| place == IN_MEMORY)
     }
 
     /// The settings on which the two disagree. A key that only one has belongs to another release and is ignored.

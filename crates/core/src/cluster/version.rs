@@ -73,6 +73,10 @@ impl ClusterVersion {
     pub const SINGLE_VOTER: Self = Self(4);
     /// Adds regions to a running cluster.
     pub const ADDED_REGIONS: Self = Self(4);
+    /// Lets a leader hold unscanned QR tickets in memory.
+    pub const HELD_TICKETS: Self = Self(4);
+    /// Makes the renewal interval of tokens a setting.
+    pub const RENEWAL_INTERVAL: Self = Self(4);
     /// The highest version that this build supports.
     pub const LATEST: Self = Self(4);
 }

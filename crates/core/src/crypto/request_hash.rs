@@ -109,6 +109,7 @@ pub fn of_command(command: &Command, reference: Option<&[u8]>) -> Option<(&'stat
         | Command::ConfirmClaim { .. }
         | Command::MarkDeleted { .. }
         | Command::Expire { .. }
+        | Command::StoreTicket(_)
         | Command::Settle { .. }
         | Command::Link { .. }
         | Command::DecideTicket { .. }

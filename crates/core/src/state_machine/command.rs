@@ -1,5 +1,7 @@
 //! Inputs of the state machine: log entries and their commands.
 
+use std::sync::Arc;
+
 use crate::account::access::Login;
 use crate::account::account_recovery::AccountRecoveryStep;
 use crate::account::bundle::Bundle;
@@ -16,7 +18,7 @@ use crate::id::{AccountId, ClaimId, Digest, PublicKey, RegionIndex, RegionKeyId,
 use crate::linking::terms::TicketTerms;
 use crate::migration::account::MoveStep;
 use crate::migration::slots::SlotMigrationStep;
-use crate::model::{Approval, Device, Method, Requester, RequesterContext, Scan, TicketOutcome};
+use crate::model::{Approval, Device, Method, Requester, RequesterContext, Scan, Ticket, TicketOutcome};
 
 /// One Raft log entry: a batch of commands, plus the time and randomness that the proposing leader supplied.
 ///
@@ -249,6 +251,8 @@ pub enum Command {
     Join(Box<Join>),
     /// Operator: sets the owner's name. An empty one removes it.
     SetName { account: AccountId, name: String },
+    /// Stores an unscanned QR ticket that the leader has held in memory, unless one with its id is stored (I57).
+    StoreTicket(Arc<Ticket>),
 }
 
 /// Why an approved ticket must not be linked.

@@ -157,6 +157,8 @@ pub enum Aggregate {
     Moves,
     /// The shard's event log. Used only for watches.
     Events,
+    /// The shard's leader, whose unscanned tickets may be lost with it. Used only for watches.
+    Leader,
 }
 
 /// The receipt, if the ticket was linked.

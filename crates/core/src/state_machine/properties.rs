@@ -15,6 +15,7 @@ use crate::account::permissions::Action as A;
 use crate::account::suspension::SignedUnlink;
 use crate::cluster::new_region;
 use crate::cluster::registry::RegistryStep;
+use crate::cluster::settings::{RENEWAL_INTERVAL, UNSCANNED_TICKETS};
 use crate::cluster::version::ClusterVersion as V;
 use crate::crypto::region_keys::KeyStep;
 use crate::disaster_recovery::repair::Repair;
@@ -240,6 +241,9 @@ impl Command {
             }
             Self::DecideTicket { account, .. } | Self::HoldCode { account, .. } | Self::DetachCode { account, .. } =>
                 row(Home(account), Idempotent, A::Bookkeeping, S::None, V::INITIAL, Routine, BASE),
+            Self::StoreTicket(ticket) =>
+                row(Ticket(&ticket.id), Idempotent, A::Bookkeeping, S::None, V::HELD_TICKETS, Routine, BASE)
+                    .with_p256_key(is_p256(&ticket.device_key)),
             Self::Settle { ticket, .. } =>
                 row(Ticket(ticket), Idempotent, A::Bookkeeping, S::None, V::INITIAL, Routine, BASE),
 
@@ -393,6 +397,10 @@ fn of_registry(step: &RegistryStep) -> Properties<'static> {
         // This step raises the version, so its proposer checks the members instead.
         RegistryStep::Finalize { .. } =>
             row(Shard, Idempotent, A::Bookkeeping, Signer::None, V::INITIAL, Urgent, BASE),
+        RegistryStep::SetSetting { key, .. } if key == RENEWAL_INTERVAL =>
+            row(Shard, Idempotent, A::PlaceNodes, Signer::None, V::RENEWAL_INTERVAL, Urgent, BASE),
+        RegistryStep::SetSetting { key, .. } if key == UNSCANNED_TICKETS =>
+            row(Shard, Idempotent, A::PlaceNodes, Signer::None, V::HELD_TICKETS, Urgent, BASE),
         RegistryStep::SetSetting { .. } =>
             row(Shard, Idempotent, A::PlaceNodes, Signer::None, V::RECORDED_SETTINGS, Urgent, BASE),
         RegistryStep::Assign { .. } | RegistryStep::PinLeader { .. } =>

@@ -1,4 +1,7 @@
 //! Last-seen tracking: reports active sessions to their shards in batches.
+//!
+//! A report is a replicated write, and a shard stores a session's activity only once a day. So a session is reported
+//! when its own record is a day old, which takes no memory per session.
 
 mod tracker;
 
@@ -7,9 +10,10 @@ use std::time::Duration;
 
 use kindred_core::env::Env;
 use kindred_core::id::{AccountId, SessionId, ShardId};
-use kindred_core::limits::SEEN_MAX;
+use kindred_core::limits::{SEEN_GRAIN_MS, SEEN_MAX};
 use kindred_core::model::Session;
 use kindred_core::state_machine::command::Command;
+use kindred_core::state_machine::query::{Answer, Query, SessionStatus};
 
 use self::tracker::ActivityTracker;
 use crate::request::submission::cluster_submission;
@@ -29,6 +33,7 @@ impl ActivityReporter {
         Self { env: env.clone(), router: router.clone(), tracker: ActivityTracker::default() }
     }
 
+    /// Records that sessions are active, for a caller that has not read their records.
     pub(crate) fn record<'a>(
         self: &Arc<Self>,
         shard: ShardId,
@@ -37,7 +42,7 @@ impl ActivityReporter {
         let now_ms = self.env.clock.monotonic_ms();
         let unreported = sessions.into_iter().filter(|(_, session)| self.tracker.mark_reported(session, now_ms));
         let unreported: Vec<_> = unreported.map(|(account, session)| (account.clone(), *session)).collect();
-        if !unreported.is_empty() && self.tracker.enqueue(shard, unreported) {
+        if !unreported.is_empty() && self.tracker.enqueue_unchecked(shard, unreported) {
             tokio::spawn(self.clone().flush());
         }
     }
@@ -46,7 +51,14 @@ impl ActivityReporter {
     /// any moment.
     pub(crate) fn record_session(self: &Arc<Self>, shard: ShardId, account: &AccountId, record: &Session) {
         if record.activity.warnings == 0 {
-            return self.record(shard, [(account, &record.id)]);
+            let now_ms = self.env.clock.monotonic_ms();
+            let is_due = !self.is_up_to_date(record) && self.tracker.mark_reported(&record.id, now_ms);
+            if (self.tracker.claim_keepalive(shard, now_ms) || is_due)
+                && self.tracker.enqueue(shard, [(account.clone(), record.id)])
+            {
+                tokio::spawn(self.clone().flush());
+            }
+            return;
         }
         let reporter = self.clone();
         let seen = vec![(account.clone(), record.id)];
@@ -59,6 +71,28 @@ impl ActivityReporter {
         });
     }
 
+    /// Whether a report would leave the record as it is. A wrong wall clock delays a report by a day at most.
+    fn is_up_to_date(&self, record: &Session) -> bool {
+        record.activity.warnings == 0 && self.env.clock.wall_ms().abs_diff(record.activity.seen_wall_ms) < SEEN_GRAIN_MS
+    }
+
+    /// Drops the sessions that are up to date in this node's replica. The first stays, to keep the idle clock running.
+    async fn drop_up_to_date(&self, shard: ShardId, seen: Vec<(AccountId, SessionId)>) -> Vec<(AccountId, SessionId)> {
+        let mut kept = Vec::new();
+        for (account, session) in seen {
+            let read = self.router.shards().query_applied(shard, &Query::Session(account.clone(), session));
+            let is_up_to_date = matches!(
+                read.map(|read| read.answer),
+                Some(Answer::Session { status: SessionStatus::Active(record), .. }) if self.is_up_to_date(&record)
+            );
+            if kept.is_empty() || !is_up_to_date {
+                kept.push((account, session));
+            }
+            tokio::task::coop::consume_budget().await;
+        }
+        kept
+    }
+
     async fn flush(self: Arc<Self>) {
         loop {
             tokio::time::sleep(FLUSH_INTERVAL).await;
@@ -67,6 +101,7 @@ impl ActivityReporter {
                 return;
             }
             for (shard, seen) in pending {
+                let seen = self.drop_up_to_date(shard, seen).await;
                 for chunk in seen.chunks(SEEN_MAX) {
                     if let Err(seen) = self.touch(shard, chunk.to_vec()).await {
                         self.tracker.enqueue(shard, seen);

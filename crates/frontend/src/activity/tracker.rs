@@ -3,18 +3,26 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use kindred_core::cluster::renewal::RenewalInterval;
 use kindred_core::id::{AccountId, SessionId, ShardId};
 use kindred_core::limits::SILENCE_MS;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 
-/// Minimum interval between reports of one session. Shards record activity once a day, but need reports far more often.
+/// Minimum interval between reports of one session. It bounds the reports of sessions whose record is not at hand.
 const REPORT_INTERVAL_MS: u64 = 3_600_000;
+/// Interval between the reports that only keep a shard's idle clock running.
+const KEEPALIVE_INTERVAL_MS: u64 = 1_800_000;
 /// Maximum sessions waiting to be reported. Further ones are dropped and reported in a later interval.
-const PENDING_MAX: usize = 16_384;
-/// Size of the deduplication table, at 8 bytes per bucket. Sessions that share a bucket are reported more often.
+const PENDING_MAX: usize = 32_768;
+/// The same for sessions that may not need a report, so that they leave room for those that do.
+const UNCHECKED_MAX: usize = PENDING_MAX / 2;
+/// Size of the deduplication table, at 8 bytes per bucket. Sessions that share a bucket are queued more often.
 const BUCKETS: usize = 1 << 18;
 
 const _: () = assert!(2 * REPORT_INTERVAL_MS < SILENCE_MS);
+// The renewals of a single device must keep the idle clock running, even if one report is lost.
+const _: () =
+    assert!(KEEPALIVE_INTERVAL_MS + 2 * (RenewalInterval::MAX.ms() + RenewalInterval::MAX.jitter_ms()) < SILENCE_MS);
 
 type ByShard = BTreeMap<ShardId, Vec<(AccountId, SessionId)>>;
 
@@ -22,6 +30,8 @@ pub(crate) struct ActivityTracker {
     /// For each hash bucket, the session last reported (part of its id) and the hour of that report. Lock-free, because
     /// every validation checks it.
     reported: Vec<AtomicU64>,
+    /// When each shard is due for its next keepalive.
+    keepalives: RwLock<BTreeMap<ShardId, u64>>,
     pending: Mutex<PendingReports>,
 }
 
@@ -34,7 +44,11 @@ struct PendingReports {
 
 impl Default for ActivityTracker {
     fn default() -> Self {
-        Self { reported: (0..BUCKETS).map(|_| AtomicU64::new(0)).collect(), pending: Mutex::default() }
+        Self {
+            reported: (0..BUCKETS).map(|_| AtomicU64::new(0)).collect(),
+            keepalives: RwLock::default(),
+            pending: Mutex::default(),
+        }
     }
 }
 
@@ -52,12 +66,35 @@ impl ActivityTracker {
         self.reported.get(bucket).is_some_and(|cell| !is_set(cell))
     }
 
+    /// Returns true if the shard is due for a keepalive, which the caller must then queue.
+    pub(crate) fn claim_keepalive(&self, shard: ShardId, now_ms: u64) -> bool {
+        let is_due = self.keepalives.read().get(&shard).is_none_or(|due_ms| now_ms >= *due_ms);
+        if is_due {
+            self.keepalives.write().insert(shard, now_ms + KEEPALIVE_INTERVAL_MS);
+        }
+        is_due
+    }
+
     /// Queues sessions for reporting. Returns true if the caller must start the flush task.
     pub(crate) fn enqueue(&self, shard: ShardId, seen: impl IntoIterator<Item = (AccountId, SessionId)>) -> bool {
+        self.enqueue_up_to(PENDING_MAX, shard, seen)
+    }
+
+    /// Like [`Self::enqueue`], for sessions that may not need a report.
+    pub(crate) fn enqueue_unchecked(&self, shard: ShardId, seen: Vec<(AccountId, SessionId)>) -> bool {
+        self.enqueue_up_to(UNCHECKED_MAX, shard, seen)
+    }
+
+    fn enqueue_up_to(
+        &self,
+        max: usize,
+        shard: ShardId,
+        seen: impl IntoIterator<Item = (AccountId, SessionId)>,
+    ) -> bool {
         let mut pending = self.pending.lock();
         let PendingReports { sessions, count, is_flushing } = &mut *pending;
         for entry in seen {
-            if *count < PENDING_MAX {
+            if *count < max {
                 *count += 1;
                 sessions.entry(shard).or_default().push(entry);
             }
@@ -95,6 +132,15 @@ mod tests {
             ],
             [true, false, true, true, false]
         );
+    }
+
+    #[test]
+    fn unchecked_sessions_leave_room_for_others() {
+        let tracker = ActivityTracker::default();
+        let shard = ShardId(100);
+        tracker.enqueue_unchecked(shard, vec![sample(1); PENDING_MAX]);
+        tracker.enqueue(shard, [sample(2)]);
+        assert_eq!(tracker.take()[&shard][UNCHECKED_MAX..], [sample(2)]);
     }
 
     #[test]

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use kindred_core::cluster::registry::{NodeState, Registry, RegistryStep};
+use kindred_core::cluster::renewal::RenewalInterval;
 use kindred_core::cluster::settings;
 use kindred_core::cluster::settings::Settings;
 use kindred_core::cluster::version::ClusterVersion;
@@ -45,7 +46,7 @@ impl Upgrades {
             target_version: ClusterVersion::LATEST.0,
             blockers: if is_pending { check_members(&registry, &view).err().unwrap_or_default() } else { Vec::new() },
             nodes: view.nodes.iter().map(node_to_proto).collect(),
-            settings: registry.settings.0,
+            settings: listed_settings(&registry).0,
         })
     }
 
@@ -76,22 +77,40 @@ impl Upgrades {
         check_setting(&key, &value)?;
         let command = Command::Registry(RegistryStep::SetSetting { key, value });
         if self.metadata.registry().await?.cluster_version < command.required_version() {
-            let why = "the cluster records settings only after `kindred ctl upgrade finalize`";
+            let why = "the cluster records this setting only after `kindred ctl upgrade finalize`";
             return Err(invalid("key").with("why", why));
         }
         self.metadata.submit(operator, command).await
     }
 }
 
+/// The recorded settings, with the defaults of those that can be set.
+fn listed_settings(registry: &Registry) -> Settings {
+    let mut listed = registry.settings.clone();
+    listed.0.remove(settings::RENEWAL_INTERVAL_CHANGED);
+    if registry.cluster_version < ClusterVersion::RENEWAL_INTERVAL {
+        return listed;
+    }
+    listed.0.entry(settings::UNSCANNED_TICKETS.into()).or_insert_with(|| settings::IN_LOG.into());
+    listed.with(settings::RENEWAL_INTERVAL, RenewalInterval::of(&registry.settings))
+}
+
 fn check_setting(key: &str, value: &str) -> Result<(), Failure> {
     let (field, why) = match key {
         settings::ISSUER if value.is_empty() || is_valid_issuer(value) => return Ok(()),
         settings::STATUS_LISTS if ["true", "false"].contains(&value) => return Ok(()),
+        settings::RENEWAL_INTERVAL if RenewalInterval::parse(value).is_some() => return Ok(()),
+        settings::UNSCANNED_TICKETS if [settings::IN_MEMORY, settings::IN_LOG].contains(&value) => return Ok(()),
+        settings::UNSCANNED_TICKETS => ("value", "use memory or log".to_owned()),
+        settings::RENEWAL_INTERVAL => {
+            let range = format!("from {} to {}", RenewalInterval::MIN, RenewalInterval::MAX);
+            ("value", format!("use a whole number with the unit s, m or h, {range}"))
+        }
         settings::ISSUER => {
             ("value", format!("use https:// and a lowercase host without a path, at most {ISSUER_BYTES_MAX} bytes"))
         }
         settings::STATUS_LISTS => ("value", "use true or false".to_owned()),
-        _ => ("key", format!("only {} can change", settings::CHANGEABLE.join(" and "))),
+        _ => ("key", format!("only these can change: {}", settings::SETTABLE.join(", "))),
     };
     Err(invalid(field).with("why", why))
 }

@@ -3,6 +3,7 @@
 //!
 //! **Invariant:** `Validate`, `WhySignedOut` and unlinks never wait here, and no budget applies to `RenewToken` (I17).
 
+pub(crate) mod credit;
 pub(crate) mod open;
 pub(crate) mod scan;
 
@@ -12,8 +13,8 @@ use std::time::Duration;
 use ::metrics::{Gauge, Histogram};
 use kindred_admission::limits::{DIAGNOSES_BURST, DIAGNOSES_PER_SECOND};
 use kindred_admission::{
-    Budgets, Call, Clock, CodeGuesses, Config, Flow, Gate, GuessCharge, LowPriorityQueue, Permit, Priority, RateLimit,
-    Refusal, RefusalDelays, Scope,
+    Budgets, Call, Clock, CodeGuesses, Config, CreditIssuer, Delay, Flow, Gate, GuessCharge, LowPriorityQueue, Permit,
+    Priority, RateLimit, Refusal, RefusalDelays, Scope,
 };
 use kindred_core::cluster::features::Feature;
 use kindred_core::code::Code;
@@ -37,6 +38,7 @@ use crate::metrics;
 /// The queue and the limits of a node that has admission control turned on.
 struct Controls {
     gate: Gate,
+    credit: CreditIssuer,
     budgets: Budgets,
     guesses: CodeGuesses,
     refusal_delays: RefusalDelays,
@@ -53,6 +55,7 @@ impl Controls {
         Self {
             gate: Gate::new(config, clock.clone()),
             diagnoses: RateLimit::with_burst(Scope::Node, DIAGNOSES_PER_SECOND, DIAGNOSES_BURST, &clock),
+            credit: CreditIssuer::default(),
             guesses: CodeGuesses::new(&clock),
             budgets: Budgets::new(config, clock),
             refusal_delays: RefusalDelays::default(),
@@ -158,7 +161,21 @@ impl Admission {
         };
         let log_index = |result: &Result<CommitResult, ShardError>| result.as_ref().map_or(0, |done| done.log_index);
         let may_linger = may_linger(&submission.envelope.command, self.shards.cluster_version());
-        controls.gate.measure_lingering(shard.0, may_linger, self.shards.submit(shard, submission), log_index).await
+        let started = Instant::now();
+        let write = self.shards.submit(shard, submission);
+        let result = controls.gate.measure_lingering(shard.0, may_linger, write, log_index).await;
+        if log_index(&result) > 0
+            && self.is_in_own_region(shard)
+            && let Some(delay) = controls.gate.commit_delay(shard.0, started.elapsed())
+        {
+            controls.credit.observe_delay(Delay::Commit, delay);
+        }
+        result
+    }
+
+    /// Only such shards affect the credit, so that another region's trouble refuses nobody here (P5).
+    fn is_in_own_region(&self, shard: ShardId) -> bool {
+        self.shards.map().home(shard) == Some(self.shards.region())
     }
 
     /// Verifies a proof before its budget is charged. A leader on this node reuses the result.
@@ -181,7 +198,11 @@ impl Admission {
         let account = proof.and_then(|proof| Some(session_flow(proof.account.as_ref()?, proof.session.as_ref())));
         let priority = Priority::InProgress;
         mutant!(let priority = crate::mutants::demote_step(priority));
+        let arrived = Instant::now();
         let permit = controls.enter(shard, priority, account.unwrap_or_default()).await;
+        if self.is_in_own_region(shard) && !controls.gate.is_stalled(shard.0) {
+            controls.credit.observe_delay(Delay::Step, arrived.elapsed());
+        }
         permit.map(Some).map_err(|refusal| refuse(refusal, priority))
     }
 
@@ -203,11 +224,15 @@ impl Admission {
         self.controls.as_ref().map_or(Ok(()), |controls| controls.diagnoses.charge(&[]).map_err(failure))
     }
 
-    /// Updates the known app versions and the open tickets from a ticket that a shard returned.
+    /// Updates the known app versions, the credit and the open tickets from a ticket that a shard returned.
     pub(crate) fn note_ticket(&self, ticket: &Ticket) {
         let Some(controls) = &self.controls else { return };
-        match ticket.state {
-            TicketState::Scanned(_) => controls.gate.observe_version(ticket.requester.device.app_version.as_bytes()),
+        match &ticket.state {
+            TicketState::Scanned(scan) => {
+                controls.gate.observe_version(ticket.requester.device.app_version.as_bytes());
+                let age_ms = scan.scanned_at_ms.saturating_sub(ticket.opened_at_ms);
+                controls.credit.observe_scan(Duration::from_millis(age_ms));
+            }
             // Not a cancelled ticket: a stranger could open and cancel without bound, and each takes disk space.
             TicketState::Approved { .. } | TicketState::Linked { .. } => controls.budgets.close_ticket(&ticket.id.0),
             _ => {}

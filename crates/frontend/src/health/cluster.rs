@@ -54,7 +54,8 @@ pub(crate) struct ClusterHealth {
     router: Arc<ShardRouter>,
     pub(super) monitor: Arc<Monitor>,
     recent: Cache<Recent>,
-    baseline: Cache<Baseline>,
+    /// With the renewals of the last hour.
+    baseline: Cache<(Baseline, u64)>,
 }
 
 impl ClusterHealth {
@@ -115,7 +116,7 @@ impl ClusterHealth {
     fn analyse(
         &self,
         snapshots: Vec<Snapshot>,
-        baseline: &Baseline,
+        (baseline, hourly_renewals): &(Baseline, u64),
         mut faults: Vec<Fault>,
         missing_gateways: Vec<Finding>,
     ) -> Recent {
@@ -123,7 +124,7 @@ impl ClusterHealth {
         // After a restart of all nodes, only the history has the records.
         snapshots.last().into_iter().flat_map(|longest| &longest.faults).for_each(|it| faults::add(&mut faults, it));
         let windows = snapshots.into_iter().map(|it| Analysis::new(Snapshot { baseline: baseline.clone(), ..it }));
-        let windows: Vec<_> = windows.collect();
+        let windows: Vec<_> = windows.map(|window| window.with_hourly_renewals(*hourly_renewals)).collect();
         let mut findings = anomalies::find(&Vec::from_iter(&windows));
         let anomalies = findings.iter().map(|finding| finding.anomaly.clone()).collect();
         findings.extend(missing_gateways);
@@ -137,11 +138,13 @@ impl ClusterHealth {
         merge_faults(self.ask_all(HealthRequest { wants_faults: true, ..Default::default() }).await.0.values_mut())
     }
 
-    fn baseline(self: &Arc<Self>) -> Fetch<Baseline> {
+    fn baseline(self: &Arc<Self>) -> Fetch<(Baseline, u64)> {
         let health = self.clone();
         self.cached(&self.baseline, BASELINE_CACHED_MS, async move {
             let (replies, _) = health.ask_all(HealthRequest { wants_baseline: true, ..Default::default() }).await;
-            merge_baselines(replies.into_values().filter_map(|reply| reply.baseline).map(Baseline::from))
+            let hourly_renewals = replies.values().map(|reply| reply.hourly_renewals).fold(0, u64::saturating_add);
+            let parts = replies.into_values().filter_map(|reply| reply.baseline).map(Baseline::from);
+            (merge_baselines(parts), hourly_renewals)
         })
     }
 

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use kindred_health::history::History;
+use kindred_core::cluster::renewal::RenewalInterval;
+use kindred_health::history::{History, RenewalSchedule};
 use kindred_health::limits::{HISTORY_COPIES, WINDOW_SECONDS_MAX};
 use kindred_health::snapshot::{Baseline, Snapshot};
 use kindred_wire::routing::health::{HealthRequest, Period};
@@ -73,15 +74,26 @@ impl HealthHistory {
         off_worker(|| self.cached_baseline())
     }
 
+    pub(super) fn hourly_renewals(&self) -> u64 {
+        off_worker(|| self.current().hourly_renewals(&self.node, self.counts.now_ms(), self.renewal_schedule()))
+    }
+
+    fn renewal_schedule(&self) -> RenewalSchedule {
+        let registry = self.shards.upgrade().map(|shards| shards.registry()).unwrap_or_default();
+        let interval = RenewalInterval::of(&registry.settings);
+        RenewalSchedule::new(interval.ms(), interval.jitter_ms(), RenewalInterval::changed_ms(&registry.settings))
+    }
+
     fn cached_baseline(&self) -> Baseline {
+        let schedule = self.renewal_schedule();
         let now_ms = self.counts.now_ms();
         let history = self.current();
         let mut cached = self.baseline.lock();
         if now_ms >= cached.0 {
-            let baseline = history.baseline(&self.node, now_ms);
+            let baseline = history.baseline(&self.node, now_ms, schedule);
             *cached = (now_ms + (1_000 * baseline.seconds / BASELINE_AGE_DIVISOR).min(BASELINE_AGE_MS_MAX), baseline);
         }
-        Baseline { expected_renewals: history.expected_renewals(&self.node, now_ms), ..cached.1.clone() }
+        Baseline { expected_renewals: history.expected_renewals(&self.node, now_ms, schedule), ..cached.1.clone() }
     }
 
     /// Runs until the node stops.

@@ -124,6 +124,7 @@ impl HealthObserver for Monitor {
             overcome: self.endings.overcome(&request.held).collect(),
             arms: request.arms.iter().map(|arm| self.counts.arm_totals(arm)).collect(),
             baseline: request.wants_baseline.then(|| self.history.baseline().into()),
+            hourly_renewals: if request.wants_baseline { self.history.hourly_renewals() } else { 0 },
             history: request.period.into_iter().flat_map(|it| self.history.by_node(it)).map(Into::into).collect(),
             gateways: request.gateways.map(|theirs| self.gateways.exchange(theirs)),
             tickets: self.tickets.find(&request.ticket, &request.account),

@@ -14,27 +14,38 @@ use kindred_wire::caller::Role;
 use kindred_wire::methods::{Method, row_of};
 use kindred_wire::pb::edge::v1 as pb;
 use kindred_wire::pb::edge::v1::multiplex_event::Step;
+use kindred_wire::pb::session::v1::validate_reply::Verdict;
 use kindred_wire::pb::session::v1::watch_account_reply::Event;
+use kindred_wire::pb::session::v1::{Level, Suspended, ValidateReply, ValidateRequest, WatchAccountReply};
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::BoxFuture;
 use kindred_wire::status::Failure;
 use kindred_wire::trace::{Carrier, Span};
 use prost::Message;
-use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::sync::{Semaphore, mpsc};
+use tokio::time::{sleep, timeout};
 use tonic::Status;
 
+use super::idle::Reading;
 use crate::metrics;
 use crate::pairing::watch_ticket::{self, TicketWatcher};
+use crate::request::reply::invalid;
 use crate::routing::ShardRouter;
-use crate::session::watch_account::{self, AccountWatcher};
+use crate::routing::read_barrier::ReadBarriers;
+use crate::session::validate::Validator;
+use crate::session::watch_account::{self, AccountWatch, AccountWatcher};
 use crate::subsystems::Subsystems;
 use crate::tokens::signing::TokenSigner;
+use crate::watches::subscription::Wake;
 
 const WATCH_ACCOUNT: &Method = row_of("/kindred.session.v1.Session/WatchAccount");
 const WATCH_TICKET: &Method = row_of("/kindred.pairing.v1.Pairing/WatchTicket");
 /// A longer `kid` names no key.
 const TOKEN_KEY_BYTES_MAX: usize = 256;
+/// The starts with a token that may wait in the node's low-priority queue. Pairings wait there too, so they overtake
+/// all other returning devices.
+const QUEUED_VALIDATIONS_MAX: usize = 4;
+const KEY_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct Start {
     pub(super) watch: Watch,
@@ -44,13 +55,19 @@ pub(super) struct Start {
 
 pub(super) enum Watch {
     Account(pb::StartAccountWatch),
+    /// Its caller writes the heartbeats. The token may be empty.
+    RelayedAccount {
+        start: pb::StartAccountWatch,
+        token: String,
+        holder: Bytes,
+    },
     Ticket(pb::StartTicketWatch),
 }
 
 impl Watch {
     pub(super) fn method(&self) -> &'static str {
         match self {
-            Self::Account(_) => WATCH_ACCOUNT.name(),
+            Self::Account(_) | Self::RelayedAccount { .. } => WATCH_ACCOUNT.name(),
             Self::Ticket(_) => WATCH_TICKET.name(),
         }
     }
@@ -59,22 +76,42 @@ impl Watch {
 enum Replies {
     /// With the key of the device's token.
     Account(watch_account::EventStream, String),
+    /// There is no watch if the validation does not allow one.
+    RelayedAccount(Option<Box<AccountWatch>>, Option<Box<ValidateReply>>),
     Ticket(watch_ticket::EventStream),
 }
 
 /// A watch's replies, and the nonce for the device's next proof.
 type Started = Result<(Replies, Vec<u8>), Status>;
 
-/// Where one watch sends its events.
+/// Why a watch's task stops: the watch is idle, has sent its terminal event (`None`), or has failed.
+type Stopped = Result<Option<Reading>, Status>;
+
+/// What a watch's task passes to its stream.
+pub(super) enum Output {
+    Validation(Box<pb::WatchValidation>),
+    Event(pb::MultiplexEvent),
+    Idle(Reading),
+}
+
+/// Where one watch sends its events. A failure is ignored, because the stream aborts its watches when it ends.
 pub(super) struct Outlet {
     pub(super) id: u64,
-    pub(super) events: mpsc::Sender<pb::MultiplexEvent>,
+    pub(super) outputs: mpsc::Sender<Output>,
 }
 
 impl Outlet {
-    /// A failure is ignored, because the stream aborts its watches when it ends.
     async fn send(&self, step: Step, token_trusted: bool) {
-        _ = self.events.send(pb::MultiplexEvent { id: self.id, step: Some(step), token_trusted }).await;
+        _ = self.outputs.send(Output::Event(pb::MultiplexEvent { id: self.id, step: Some(step), token_trusted })).await;
+    }
+
+    /// `None` stands for a panic, after which the watch must not stay open in silence.
+    async fn finish(&self, stopped: Option<Stopped>) {
+        let output = match stopped.unwrap_or_else(|| Err(Failure::new(Reason::ShardUnavailable).into())) {
+            Ok(Some(reading)) => Output::Idle(reading),
+            result => Output::Event(ended(self.id, result.map(drop))),
+        };
+        _ = self.outputs.send(output).await;
     }
 }
 
@@ -84,6 +121,9 @@ pub(super) struct Relay {
     router: Arc<ShardRouter>,
     signer: Arc<TokenSigner>,
     low_priority: LowPriorityQueue,
+    queued_validations: Semaphore,
+    validator: Validator,
+    barriers: ReadBarriers,
     accounts: Arc<AccountWatcher>,
     tickets: Arc<TicketWatcher>,
 }
@@ -96,36 +136,57 @@ impl Relay {
             router: shared.router.clone(),
             signer: shared.signer.clone(),
             low_priority: shared.admission.low_priority.clone(),
+            queued_validations: Semaphore::new(QUEUED_VALIDATIONS_MAX),
+            validator: Validator::new(shared),
+            barriers: ReadBarriers::new(&shared.router),
             accounts: Arc::new(AccountWatcher::new(shared)),
             tickets: Arc::new(TicketWatcher::new(shared)),
         }
     }
 
-    /// An idle watch's memory is mostly this future, so whatever it needs only briefly is boxed.
+    /// A watch that keeps its task mostly consists of this future, so whatever it needs only briefly is boxed.
     pub(super) fn run(self: &Arc<Self>, start: Start, outlet: Outlet) -> impl Future<Output = ()> + use<> {
-        let started = self.low_priority.run(self.clone().start(start, self.env.clock.monotonic_ms())).boxed();
+        let started = self.clone().start_in_turn(start, self.env.clock.monotonic_ms()).boxed();
         let relay = self.clone();
         async move {
-            // After a panic the watch must not stay open in silence.
             let result = AssertUnwindSafe(relay.relay(started, &outlet)).catch_unwind().await;
-            let result = result.unwrap_or_else(|_| Err(Failure::new(Reason::ShardUnavailable).into()));
-            _ = outlet.events.send(ended(outlet.id, result)).await;
+            outlet.finish(result.ok()).await;
         }
     }
 
-    async fn relay(&self, started: BoxFuture<'static, Started>, outlet: &Outlet) -> Result<(), Status> {
-        let (replies, nonce) = started.await?;
+    async fn start_in_turn(self: Arc<Self>, start: Start, arrived_ms: u64) -> Started {
+        let place = match &start.watch {
+            Watch::RelayedAccount { token, .. } if !token.is_empty() => self.queued_validations.acquire().await.ok(),
+            _ => None,
+        };
+        let started = async {
+            drop(place);
+            self.clone().start(start, arrived_ms).await
+        };
+        self.low_priority.run(started).await
+    }
+
+    async fn relay(&self, started: BoxFuture<'static, Started>, outlet: &Outlet) -> Stopped {
+        let (mut replies, nonce) = started.await?;
+        if let Replies::RelayedAccount(_, validation) = &mut replies
+            && let Some(reply) = validation.take()
+        {
+            let validation = Box::new(pb::WatchValidation { id: outlet.id, reply: Some(*reply) });
+            _ = outlet.outputs.send(Output::Validation(validation)).await;
+        }
         outlet.send(Step::Started(nonce.into()), false).await;
         match replies {
+            Replies::RelayedAccount(Some(watch), _) => Box::pin(catch_up(watch, Wake::Changed, outlet)).await,
+            Replies::RelayedAccount(None, _) => Ok(None),
             Replies::Account(mut replies, key) => loop {
-                let Some(reply) = replies.next().await.transpose()? else { return Ok(()) };
+                let Some(reply) = replies.next().await.transpose()? else { return Ok(None) };
                 let is_heartbeat = matches!(reply.event, Some(Event::Heartbeat(_)));
                 let step = encoded(reply);
                 let token_trusted = is_heartbeat && Box::pin(self.trusts_tokens_of(&key)).await;
                 outlet.send(step, token_trusted).await;
             },
             Replies::Ticket(mut replies) => loop {
-                let Some(step) = replies.next().await.transpose()?.map(encoded) else { return Ok(()) };
+                let Some(step) = replies.next().await.transpose()?.map(encoded) else { return Ok(None) };
                 outlet.send(step, false).await;
             },
         }
@@ -140,6 +201,9 @@ impl Relay {
                     let replies = self.accounts.clone().watch(request, known_set_version, since_heartbeat_ms).await?;
                     let key = if token_key.len() <= TOKEN_KEY_BYTES_MAX { token_key } else { String::new() };
                     (Replies::Account(replies, key), Vec::new())
+                }
+                Watch::RelayedAccount { start, token, holder } => {
+                    (self.start_relayed(start, token, holder).await?, Vec::new())
                 }
                 Watch::Ticket(pb::StartTicketWatch { request, seen_version, with_listing }) => {
                     let watch =
@@ -157,11 +221,67 @@ impl Relay {
         started
     }
 
+    async fn start_relayed(
+        &self,
+        start: pb::StartAccountWatch,
+        token: String,
+        holder: Bytes,
+    ) -> Result<Replies, Failure> {
+        let request = start.request.unwrap_or_default();
+        if token.is_empty() {
+            let watch = self.accounts.clone().start(request, start.known_set_version).await?;
+            return Ok(Replies::RelayedAccount(Some(watch), None));
+        }
+        let validate = ValidateRequest { token, holder, level: Level::Linearizable.into(), ..Default::default() };
+        let reply = Box::new(self.validator.verdict_by_token(validate, Some(&self.barriers)).await?);
+        if reply.subject.as_ref().is_some_and(|subject| subject.account != request.account) {
+            return Err(invalid("token").expecting("a token of the watched account"));
+        }
+        let is_live =
+            matches!(reply.verdict, Some(Verdict::Valid(_) | Verdict::Suspended(Suspended { unlinked: false, .. })));
+        let watch = match is_live && request.from_set_version <= reply.set_version {
+            true => Some(self.accounts.clone().start(request, reply.set_version).await?),
+            false => None,
+        };
+        Ok(Replies::RelayedAccount(watch, Some(reply)))
+    }
+
+    /// Keeps [`Self::trusted_token_keys`] current. A refresh may wait for another node, which a stream must not do.
+    pub(super) async fn refresh_keys(self: Arc<Self>) {
+        loop {
+            _ = self.signer.ring().await;
+            sleep(KEY_REFRESH_INTERVAL).await;
+        }
+    }
+
+    /// The keys for which [`Self::trusts_tokens_of`] holds.
+    pub(super) fn trusted_token_keys(&self) -> Vec<String> {
+        let ring = self.signer.known_ring().filter(|_| self.router.shards().shards_with_suspensions().is_empty());
+        ring.iter().flat_map(|ring| ring.set.kids()).map(str::to_owned).collect()
+    }
+
     /// These are the two things that `Validate` checks and that are not in the account's record.
     async fn trusts_tokens_of(&self, key: &str) -> bool {
         self.router.shards().shards_with_suspensions().is_empty()
             && self.signer.ring().await.is_ok_and(|ring| ring.set.get(key).is_some())
     }
+}
+
+/// Lets an idle watch read.
+pub(super) async fn resume(watch: Box<AccountWatch>, wake: Wake, outlet: Outlet) {
+    let result = AssertUnwindSafe(catch_up(watch, wake, &outlet)).catch_unwind().await;
+    outlet.finish(result.ok()).await;
+}
+
+async fn catch_up(mut watch: Box<AccountWatch>, wake: Wake, outlet: &Outlet) -> Stopped {
+    while let Some(event) = watch.next_ready(wake).await? {
+        let is_last = matches!(event, Event::Deleted(_));
+        outlet.send(encoded(WatchAccountReply { event: Some(event) }), false).await;
+        if is_last {
+            return Ok(None);
+        }
+    }
+    Ok(Some(Reading { id: outlet.id, watch, wake }))
 }
 
 fn encoded(reply: impl Message) -> Step {
@@ -195,6 +315,9 @@ mod tests {
     #[test]
     fn a_multiplexed_watch_bypasses_no_rule_of_its_method() {
         let stream = row_of("/kindred.edge.v1.Watches/Multiplex");
+        let relay = row_of("/kindred.edge.v1.Watches/Relay");
+        let validate = row_of("/kindred.session.v1.Session/Validate");
+        assert_eq!((relay.roles, validate.roles), (stream.roles, stream.roles));
         for watch in [WATCH_ACCOUNT, WATCH_TICKET] {
             assert_eq!((watch.roles, watch.priority, watch.is_logged), (stream.roles, Priority::Exempt, false));
             assert!(watch.is_low_priority());

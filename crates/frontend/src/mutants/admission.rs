@@ -90,3 +90,8 @@ pub(crate) async fn commit_refused<T, F: Future<Output = Result<T, Failure>>>(
         None => Ok(submission),
     }
 }
+
+/// Every gateway that calls is taken to want more credit, so a limit outlasts its overload.
+pub(crate) fn inflate_claim(claim: &str) -> String {
+    if mutants::is("credit-never-returns") { claim.replace("false", "true") } else { claim.to_owned() }
+}

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use kindred_core::cluster::renewal::RenewalInterval;
 use kindred_core::id::AccountId;
 use kindred_core::mutants;
 use kindred_core::state_machine::query::SessionStatus;
@@ -14,6 +15,11 @@ use parking_lot::Mutex;
 
 /// Each account's token generation, for the bug in which a renewal voids the tokens of other sessions.
 static GENERATIONS: Mutex<BTreeMap<AccountId, u64>> = Mutex::new(BTreeMap::new());
+
+/// Tokens have the interval of a new cluster, whatever the setting is.
+pub(crate) fn ignore_renewal_interval(interval: RenewalInterval) -> RenewalInterval {
+    if mutants::is("renewal-interval-ignored") { RenewalInterval::MAX } else { interval }
+}
 
 /// An account is read from a replica that may be stale.
 pub(crate) fn read_account_locally(level: Consistency) -> Consistency {

@@ -83,3 +83,8 @@ pub(crate) async fn poll_own_replica(
     let Answer::Account(Some(account)) = read.answer else { return None };
     (account.set_version == version).then_some(account)
 }
+
+/// An idle watch keeps waiting for a notification although its shard is not fresh.
+pub(crate) fn never_polls() -> bool {
+    mutants::is("idle-watch-never-polls")
+}

@@ -30,6 +30,7 @@ use self::open::Opener;
 use self::scan::Scanner;
 use self::tickets::Tickets;
 use self::watch_ticket::TicketWatcher;
+use crate::admission::Admission;
 use crate::admission::open::Origin;
 use crate::health::counting::calls::TrackedCall;
 use crate::health::monitor::Monitor;
@@ -39,6 +40,7 @@ use crate::subsystems::Subsystems;
 
 pub(crate) struct PairingService {
     monitor: Arc<Monitor>,
+    admission: Arc<Admission>,
     tickets: Tickets,
     annotator: Annotator,
     opener: Opener,
@@ -61,9 +63,13 @@ impl pb::pairing_server::Pairing for PairingService {
         let observed = Observation::of(request.metadata()).map_err(|failure| self.annotator.annotate(failure))?;
         let origin = Origin::of(&request).map_err(|failure| self.annotator.annotate(failure))?;
         let call = TrackedCall::open(&self.monitor, &request, origin.address());
-        let result = self.opener.open(request.into_inner(), observed, origin).await;
-        result.iter().for_each(|(reply, _)| call.announce_opener(&reply.ticket));
-        self.pairing_reply(call.finish(result))
+        let claim = origin.claim;
+        let open = async {
+            let result = self.opener.open(request.into_inner(), observed, origin).await;
+            result.iter().for_each(|(reply, _)| call.announce_opener(&reply.ticket));
+            self.pairing_reply(call.finish(result))
+        };
+        self.admission.with_credit(claim, Box::pin(open)).await
     }
 
     async fn watch_ticket(
@@ -119,6 +125,7 @@ impl PairingService {
     pub(crate) fn new(shared: &Subsystems, call_timeout: Duration) -> Self {
         Self {
             monitor: shared.monitor.clone(),
+            admission: shared.admission.clone(),
             tickets: Tickets::new(shared),
             annotator: Annotator::new(shared),
             opener: Opener::new(shared),

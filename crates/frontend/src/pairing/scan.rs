@@ -16,7 +16,7 @@ use kindred_wire::convert;
 use kindred_wire::pb::pairing::v1 as pb;
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::Consistency;
-use kindred_wire::status::Failure;
+use kindred_wire::status::{Failure, WHY};
 
 use super::observation::{self, Observation};
 use super::tickets::Tickets;
@@ -63,6 +63,12 @@ impl ScanInput {
             Self::Code(code) => scan_code(code),
         }
     }
+}
+
+/// The general advice is to open a new ticket, which only the companion can do.
+fn advise_new_scan(failure: Failure) -> Failure {
+    let why = "this QR code is no longer valid; scan the code that the other device shows now";
+    if failure.reason == Reason::TicketNotFound { failure.with(WHY, why) } else { failure }
 }
 
 pub(super) struct Scanner {
@@ -141,7 +147,8 @@ impl Scanner {
         let submit = async {
             match &input {
                 ScanInput::Reference(id, reference) => {
-                    self.submit(&signed, *id, Command::Scan { ticket: *id, scan }, reference, call).await
+                    let command = Command::Scan { ticket: *id, scan };
+                    self.submit(&signed, *id, command, reference, call).await.map_err(advise_new_scan)
                 }
                 ScanInput::Code(code) => Box::pin(self.submit_code(&signed, scan, code, &found, call)).await,
             }

@@ -19,8 +19,8 @@ use super::annotations::Annotator;
 use crate::admission::Admission;
 use crate::request::reply::unexpected;
 use crate::request::submission::calling_session;
-use crate::routing::ShardRouter;
 use crate::routing::version_checks::VersionChecks;
+use crate::routing::{ShardRouter, or_held_ticket};
 use crate::subsystems::Subsystems;
 
 /// How long a refusal waits for its ticket's policy version. After that it reports the active policy's.
@@ -89,8 +89,10 @@ impl Tickets {
     }
 
     async fn policy_version_of(&self, id: &TicketId) -> Option<u64> {
-        let read = self.router.query(self.router.ticket_shard(id).ok()?, Query::Ticket(*id), Consistency::Local);
-        match tokio::time::timeout(VERSION_LOOKUP_TIMEOUT, read).await.ok()?.ok()?.answer {
+        let shard = self.router.ticket_shard(id).ok()?;
+        let read = self.router.query(shard, Query::Ticket(*id), Consistency::Local);
+        let read = async { or_held_ticket(self.router.shards(), read.await.ok()?, *id).await };
+        match tokio::time::timeout(VERSION_LOOKUP_TIMEOUT, read).await.ok()??.answer {
             Answer::Ticket(answer) => Some(answer?.ticket.policy_version()),
             _ => None,
         }
@@ -115,10 +117,11 @@ impl Tickets {
         }
     }
 
-    /// Reads a ticket from the nearest replica. The state is committed, but may be outdated, and the derived secrets
+    /// Reads a ticket from the nearest replica or its leader's memory. It may be outdated, and the derived secrets
     /// are missing if that node lacks the ticket's key. `None` decides nothing.
     pub(super) async fn read_applied(&self, shard: ShardId, id: &TicketId) -> Option<TicketRead> {
         let read = self.router.query_recent(shard, Query::Ticket(*id)).await?;
+        let read = or_held_ticket(self.router.shards(), read, *id).await?;
         let Answer::Ticket(Some(answer)) = read.answer else { return None };
         self.admission.note_ticket(&answer.ticket);
         Some(TicketRead { answer, shard, applied_index: read.applied_index })

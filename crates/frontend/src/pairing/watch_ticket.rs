@@ -2,7 +2,7 @@
 //! buffered while the client is not reading, and a disconnect frees everything.
 //!
 //! A watch follows the nearest replica. It reads linearizably while that replica cannot answer or is not known to keep
-//! up.
+//! up. A ticket that only the leader's memory has is read there, without a quorum.
 //!
 //! **Invariant:** no event is older than an earlier one of the watch, or than the version that its caller has seen.
 
@@ -52,6 +52,8 @@ pub(crate) type EventStream = Pin<Box<dyn Stream<Item = Result<pb::WatchTicketRe
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the nearest replica is read without a notification. The removal of a ticket key causes none.
 const REREAD_INTERVAL: Duration = Duration::from_secs(10);
+/// Longer than [`REREAD_INTERVAL`], after which the wait for an election starts again.
+const ELECTION_WAIT_MS: u64 = 60_000;
 /// When a QR code is sent again, if it is shown for longer than [`SILENCE_MAX_MS`].
 const REPEAT_AFTER: Duration = Duration::from_secs(30);
 /// The SDK reopens a stream that has been silent for 40 s.
@@ -92,6 +94,8 @@ struct TicketWatch {
     /// The shard and applied index of the latest read.
     position: (ShardId, u64),
     subscription: Subscription,
+    /// Completes when the shard has a new leader, which may lack an unscanned ticket.
+    election: BoxFuture<'static, ()>,
     /// False if the ticket must be read again at once.
     is_idle: bool,
     /// When the displayed reference rotates. That takes no write.
@@ -154,6 +158,7 @@ impl TicketWatcher {
         let random = ticket.as_bytes().last().copied().unwrap_or_default();
         let aggregate = Aggregate::Ticket(ticket);
         let mut subscription = Subscription::new(&self.monitors, shard, aggregate, POLL_INTERVAL, random);
+        let election = self.next_election(shard);
         let nearby = match seen_version {
             Some(seen) => subscription.read_when_caught_up(|| self.start_nearby(shard, &ticket, seen)).await,
             None => None,
@@ -189,6 +194,7 @@ impl TicketWatcher {
             first_read: Some(read),
             early_link: None,
             subscription,
+            election,
             is_idle: false,
             rotates_at: None,
             repeats_at: None,
@@ -198,6 +204,14 @@ impl TicketWatcher {
             Some((event, watch))
         }));
         Ok((events, next))
+    }
+
+    fn next_election(&self, shard: ShardId) -> BoxFuture<'static, ()> {
+        let shards = self.router.shards();
+        match shards.registry().settings.holds_tickets() {
+            true => shards.changed(shard, Aggregate::Leader, ELECTION_WAIT_MS),
+            false => Box::pin(std::future::pending()),
+        }
     }
 
     /// Starts from the nearest replica, if it has caught up with the caller. Only a linearizable read refuses a call.
@@ -269,7 +283,7 @@ impl TicketWatch {
             let answer = &read.answer;
             (self.position, self.ticket_ttl_ms) = ((read.shard, read.applied_index), answer.ticket_ttl_ms);
             self.is_idle = read.shard == self.subscription.shard();
-            // The last reference lasts until the ticket expires, which is a write.
+            // The last reference lasts until the ticket expires, which causes a notification.
             let rotates = answer.ticket.state == TicketState::Open && answer.reference_ttl_ms < answer.ticket_ttl_ms;
             self.rotates_at = rotates.then(|| Instant::now() + Duration::from_millis(answer.reference_ttl_ms.max(50)));
             if self.repeats_at.take_if(|at| *at <= Instant::now()).is_some() {
@@ -298,11 +312,16 @@ impl TicketWatch {
             let reread_at = Instant::now() + REREAD_INTERVAL;
             let offer_at = self.repeats_at.or(self.rotates_at);
             let wake = match std::mem::replace(&mut self.is_idle, true) {
-                true => self.subscription.wait(offer_at.map_or(reread_at, |at| at.min(reread_at))).await,
+                true => tokio::select! {
+                    biased;
+                    wake = self.subscription.wait(offer_at.map_or(reread_at, |at| at.min(reread_at))) => wake,
+                    () = &mut self.election, if matches!(self.sent, SentState::Reference(_)) => Wake::Changed,
+                },
                 false => Wake::Changed,
             };
             let shard = self.watcher.router.ticket_shard(&self.ticket)?;
             self.subscription.renew(shard);
+            self.election = self.watcher.next_election(shard);
             // An offer says that nobody has scanned the ticket, which a replica that lags cannot know.
             let is_offer_due = offer_at.is_some_and(|at| at <= Instant::now());
             if wake == Wake::Poll || shard != self.position.0 || (is_offer_due && !self.subscription.is_confirmed()) {

@@ -5,6 +5,7 @@
 pub(crate) mod accounts;
 mod home_cache;
 pub(crate) mod metadata;
+pub(crate) mod read_barrier;
 pub(crate) mod unreachable_shards;
 pub(crate) mod version_checks;
 
@@ -152,6 +153,15 @@ pub(crate) async fn query_nearest(shards: &dyn Shards, shard: ShardId, query: Qu
         true => read.now_or_never()?.ok(),
         false => tokio::time::timeout(REMOTE_READ_TIMEOUT, read).await.ok()?.ok(),
     }
+}
+
+/// Asks the leader if the `nearest` replica lacks a ticket that may be held in memory. `None` decides nothing.
+pub(crate) async fn or_held_ticket(shards: &dyn Shards, nearest: ReadResult, id: TicketId) -> Option<ReadResult> {
+    if !matches!(nearest.answer, Answer::Ticket(None)) || !shards.registry().settings.holds_tickets() {
+        return Some(nearest);
+    }
+    let read = shards.query(nearest.shard, Query::Ticket(id), Consistency::Leader).await.ok();
+    read.filter(|read| read.age_ms < 2 * TICK_INTERVAL_MS)
 }
 
 /// Validates the requested shards. An empty list means all shards that hold sessions, or are about to.

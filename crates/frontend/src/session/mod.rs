@@ -4,7 +4,7 @@ mod link_requests;
 pub(crate) mod nonces;
 mod reconcile;
 mod renew;
-mod validate;
+pub(crate) mod validate;
 mod validate_stream;
 pub(crate) mod watch_account;
 

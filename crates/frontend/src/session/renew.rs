@@ -79,13 +79,9 @@ impl Renewer {
             return Err(Failure::new(Reason::ProofInvalid));
         }
         // Check the nonce, so that a replayed proof cannot obtain tokens indefinitely.
-        let shard = read.shard;
-        let next = match self.proofs.accept_recent_nonce(shard, &signed.proof.nonce).await {
-            Some(next) => next,
-            None => Box::pin(self.proofs.check_nonce(shard, &signed.proof.nonce)).await?,
-        };
+        let next = self.proofs.check_nonce_after(&read, &signed.proof.nonce).await?;
         // A session of a locked account still counts as active.
-        self.activity.record_session(shard, &id, session);
+        self.activity.record_session(read.shard, &id, session);
         if account.locked_at_ms.is_some() {
             return Err(Failure::new(Reason::AccountLocked));
         }

@@ -26,11 +26,12 @@ use crate::activity::ActivityReporter;
 use crate::request::reply::{invalid, no_verdict, undetermined};
 use crate::routing::ShardRouter;
 use crate::routing::accounts::AccountRouter;
+use crate::routing::read_barrier::ReadBarriers;
 use crate::subsystems::Subsystems;
 use crate::suspensions::Suspensions;
 use crate::tokens::signing::TokenSigner;
 
-pub(super) struct Validator {
+pub(crate) struct Validator {
     env: Env,
     router: Arc<ShardRouter>,
     accounts: Arc<AccountRouter>,
@@ -40,7 +41,7 @@ pub(super) struct Validator {
 }
 
 impl Validator {
-    pub(super) fn new(shared: &Subsystems) -> Self {
+    pub(crate) fn new(shared: &Subsystems) -> Self {
         Self {
             env: shared.env.clone(),
             router: shared.router.clone(),
@@ -55,7 +56,7 @@ impl Validator {
     pub(super) async fn verdict(&self, request: pb::ValidateRequest) -> Result<pb::ValidateReply, Failure> {
         match request.token.is_empty() {
             true => self.verdict_by_ids(request).await,
-            false => Box::pin(self.verdict_by_token(request)).await,
+            false => Box::pin(self.verdict_by_token(request, None)).await,
         }
     }
 
@@ -128,7 +129,28 @@ impl Validator {
         (home != found).then(|| self.router.region_name(home))
     }
 
-    async fn verdict_by_token(&self, request: pb::ValidateRequest) -> Result<pb::ValidateReply, Failure> {
+    /// A linearizable VALID from this node's replica. `None` decides nothing, and leaves every other verdict to the
+    /// leader.
+    async fn valid_after_barrier(
+        &self,
+        account: &AccountId,
+        request: &pb::ValidateRequest,
+        barriers: &ReadBarriers,
+    ) -> Option<pb::ValidateReply> {
+        let shard = self.accounts.likely_shard(account, &request.home_region)?;
+        let index = barriers.pass(shard).await?;
+        let local = pb::ValidateRequest { level: pb::Level::Local.into(), ..request.clone() };
+        let reply = self.verdict_by_ids(local).await.ok()?;
+        let is_current = reply.shard == shard.0 && reply.applied_index >= index;
+        (is_current && matches!(reply.verdict, Some(Verdict::Valid(_)))).then_some(reply)
+    }
+
+    /// With `barriers`, the validation takes longer, but shares its call to the leader with others.
+    pub(crate) async fn verdict_by_token(
+        &self,
+        request: pb::ValidateRequest,
+        barriers: Option<&ReadBarriers>,
+    ) -> Result<pb::ValidateReply, Failure> {
         if !request.account.is_empty() || !request.session.is_empty() {
             return Err(invalid("token"));
         }
@@ -153,7 +175,14 @@ impl Validator {
             ..request
         };
         let subject = pb::TokenSubject { account: by_ids.account.clone(), session: by_ids.session.clone() };
-        let reply = self.verdict_by_ids(by_ids).await?;
+        let shared = match barriers {
+            Some(barriers) => self.valid_after_barrier(&claims.account, &by_ids, barriers).await,
+            None => None,
+        };
+        let reply = match shared {
+            Some(reply) => reply,
+            None => self.verdict_by_ids(by_ids).await?,
+        };
         let verdict = match reply.verdict {
             Some(Verdict::Valid(valid)) => Some(self.check_token_current(&claims, valid)),
             verdict => verdict,

@@ -10,17 +10,21 @@
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::task::Waker;
 use std::time::Duration;
 
 use futures::Stream;
 use kindred_core::env::Env;
-use kindred_core::id::{AccountId, ShardId};
+use kindred_core::id::{AccountId, Digest, ShardId};
 use kindred_core::model::{Account, Deletion, SetChange};
 use kindred_core::mutant;
 use kindred_core::state_machine::outcome::Aggregate;
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::convert;
 use kindred_wire::convert::reconcile as convert_view;
+pub(crate) use kindred_wire::heartbeats::HEARTBEAT_MS;
+use kindred_wire::heartbeats::POLL_INTERVAL_MS;
+use kindred_wire::pb::edge::v1::IdleWatch;
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::watch_account_reply::Event;
 use kindred_wire::reason::Reason;
@@ -40,15 +44,14 @@ use crate::watches::subscription::{Subscription, Wake};
 
 pub(crate) type EventStream = Pin<Box<dyn Stream<Item = Result<pb::WatchAccountReply, Status>> + Send>>;
 
-pub(crate) const HEARTBEAT_MS: u64 = 30_000;
 /// Heartbeats are due at multiples of this, so that those of many watches share a wake-up and a message.
 const HEARTBEAT_STEP_MS: u64 = 250;
 /// How often a watch reads while notifications do not suffice.
-const POLL_INTERVAL: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(POLL_INTERVAL_MS);
 /// How long a watch tries to read its account before the stream ends and the caller must resume elsewhere.
 const OUTAGE_MAX: Duration = Duration::from_secs(15);
 
-struct AccountWatch {
+pub(crate) struct AccountWatch {
     watcher: Arc<AccountWatcher>,
     account: AccountId,
     shard: ShardId,
@@ -58,6 +61,9 @@ struct AccountWatch {
     record_version: u64,
     /// Changes read but not yet sent; at most `CHANGES_KEPT`.
     pending: VecDeque<SetChange>,
+    /// The digest of the session set when the watch last became idle.
+    set_digest: Digest,
+    /// `u64::MAX` if the caller writes the heartbeats.
     heartbeat_due_ms: u64,
     /// The applied index of the latest read, in `shard`.
     applied_index: u64,
@@ -99,6 +105,26 @@ impl AccountWatcher {
         known_version: u64,
         since_heartbeat_ms: u64,
     ) -> Result<EventStream, Failure> {
+        let mut watch = self.start(request, known_version).await?;
+        let early_ms = since_heartbeat_ms - since_heartbeat_ms % HEARTBEAT_STEP_MS;
+        watch.heartbeat_due_ms = next_heartbeat_ms(watch.watcher.env.clock.monotonic_ms()).saturating_sub(early_ms);
+        Ok(Box::pin(futures::stream::unfold(watch, |mut watch| async move {
+            if watch.done {
+                return None;
+            }
+            let event = watch.next().await;
+            watch.done = matches!(event, Err(_) | Ok(Event::Deleted(_)));
+            let reply = event.map(|event| pb::WatchAccountReply { event: Some(event) }).map_err(Status::from);
+            Some((reply, watch))
+        })))
+    }
+
+    /// Starts a watch without heartbeats.
+    pub(crate) async fn start(
+        self: Arc<Self>,
+        request: pb::WatchAccountRequest,
+        known_version: u64,
+    ) -> Result<Box<AccountWatch>, Failure> {
         let account = convert::account_id(&request.account, "account")?;
         let query = Query::Account(account.clone());
         let result = match self.start_nearby(&account, &request, known_version).await {
@@ -117,36 +143,26 @@ impl AccountWatcher {
             return Err(Failure::new(Reason::SetVersionConflict).with("current", current));
         }
         let shard = result.shard;
-        let early_ms = since_heartbeat_ms - since_heartbeat_ms % HEARTBEAT_STEP_MS;
-        let heartbeat_due_ms = next_heartbeat_ms(self.env.clock.monotonic_ms()).saturating_sub(early_ms);
         let version = request.from_set_version;
         let record_version = request.from_record_version;
         mutant!(let version = crate::mutants::resume_watch_from_latest(version, current));
         let requests = LinkRequests::new(self.router.clone(), account.clone(), shard);
         let subscription = self.subscribe(shard, &account);
-        let watch = Box::new(AccountWatch {
+        Ok(Box::new(AccountWatch {
             watcher: self,
             account,
             shard,
             version,
             record_version,
             pending: VecDeque::new(),
-            heartbeat_due_ms,
+            set_digest: Digest([0; 32]),
+            heartbeat_due_ms: u64::MAX,
             applied_index: result.applied_index,
             subscription,
             is_idle: false,
             requests,
             done: false,
-        });
-        Ok(Box::pin(futures::stream::unfold(watch, |mut watch| async move {
-            if watch.done {
-                return None;
-            }
-            let event = watch.next().await;
-            watch.done = matches!(event, Err(_) | Ok(Event::Deleted(_)));
-            let reply = event.map(|event| pb::WatchAccountReply { event: Some(event) }).map_err(Status::from);
-            Some((reply, watch))
-        })))
+        }))
     }
 
     /// Starts from the nearest replica, if it has caught up with the caller. An older state could belong to a deleted
@@ -173,13 +189,47 @@ impl AccountWatcher {
 }
 
 impl AccountWatch {
+    /// Returns the next event without waiting for a change. After `None`, call [`Self::park`].
+    pub(crate) async fn next_ready(&mut self, wake: Wake) -> Result<Option<Event>, Failure> {
+        loop {
+            if let Some(change) = self.next_change() {
+                return Ok(Some(change));
+            }
+            if std::mem::take(&mut self.is_idle) {
+                return Ok(None);
+            }
+            self.subscription.renew(self.shard);
+            if let Some(event) = self.read_event(wake).await? {
+                return Ok(Some(event));
+            }
+        }
+    }
+
+    /// Wakes `waker` once the account may differ from the returned state.
+    pub(crate) fn park(&mut self, id: u64, waker: &Waker) -> IdleWatch {
+        self.pending = VecDeque::new();
+        self.subscription.wake_on_change(waker);
+        let set_digest = convert::raw(self.set_digest.as_bytes());
+        IdleWatch { id, shard: self.shard.0, set_version: self.version, set_digest, confirmed: None }
+    }
+
+    /// Whether there may be an event that no notification announces.
+    pub(crate) fn needs_polling(&self) -> bool {
+        self.requests.needs_polling()
+    }
+
+    fn next_change(&mut self) -> Option<Event> {
+        let next = self.pending.pop_front();
+        mutant!(let next = crate::mutants::reorder_changes(next, &mut self.pending));
+        let change = next?;
+        self.version = change.version;
+        Some(Event::Change(convert::change(&change)))
+    }
+
     async fn next(&mut self) -> Result<Event, Failure> {
         loop {
-            let next = self.pending.pop_front();
-            mutant!(let next = crate::mutants::reorder_changes(next, &mut self.pending));
-            if let Some(change) = next {
-                self.version = change.version;
-                return Ok(Event::Change(convert::change(&change)));
+            if let Some(change) = self.next_change() {
+                return Ok(change);
             }
             let deadline = self.deadline();
             let wake = match std::mem::take(&mut self.is_idle) {
@@ -242,6 +292,7 @@ impl AccountWatch {
         if let Some(event) = Box::pin(self.requests.next_event()).await {
             return Ok(Some(event));
         }
+        self.set_digest = account.set_digest;
         // If the account has migrated, the watch must subscribe to its new shard and read again.
         self.is_idle = self.shard == self.subscription.shard();
         Ok(is_heartbeat_due.then(|| {

@@ -25,6 +25,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// advances only once a second while nothing that is watched changes.
 const CONFIRM_WITHIN: Duration = Duration::from_millis(1_750);
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(250);
+/// A check that began longer ago confirms nothing, as after a pause of the process.
+const CONFIRMATION_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// The result of a shard's latest check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +44,8 @@ pub(crate) struct ShardMonitors {
     running: Mutex<BTreeMap<ShardId, watch::Sender<Freshness>>>,
     /// From each shard's latest check.
     nonces: Mutex<BTreeMap<ShardId, Bytes>>,
+    /// When each shard's latest successful check began.
+    confirmed_at: Mutex<BTreeMap<ShardId, Instant>>,
     logged: LoggedStates,
 }
 
@@ -51,6 +55,7 @@ impl ShardMonitors {
             router: router.clone(),
             running: Mutex::default(),
             nonces: Mutex::default(),
+            confirmed_at: Mutex::default(),
             logged: LoggedStates::new(),
         }
     }
@@ -58,6 +63,12 @@ impl ShardMonitors {
     /// A recent nonce of a shard that has watches. Empty if there is none.
     pub(crate) fn nonce(&self, shard: ShardId) -> Bytes {
         self.nonces.lock().get(&shard).cloned().unwrap_or_default()
+    }
+
+    /// Whether every change of the shard, up to a few seconds ago, has caused its notification.
+    pub(crate) fn is_fresh(&self, shard: ShardId) -> bool {
+        let is_recent = self.confirmed_at.lock().get(&shard).is_some_and(|at| at.elapsed() <= CONFIRMATION_AGE_MAX);
+        is_recent && self.running.lock().get(&shard).is_some_and(|results| *results.borrow() == Freshness::Confirmed)
     }
 
     /// The shard's monitor runs until its last receiver is dropped.
@@ -84,6 +95,7 @@ impl ShardMonitors {
             let mut running = self.running.lock();
             if results.is_closed() {
                 running.remove(&shard);
+                self.confirmed_at.lock().remove(&shard);
                 self.nonces.lock().remove(&shard);
                 return;
             }
@@ -110,7 +122,8 @@ impl ShardMonitors {
     }
 
     async fn check(&self, shard: ShardId, on_slow_read: impl FnOnce()) -> Freshness {
-        let deadline = Instant::now() + CONFIRM_WITHIN;
+        let began = Instant::now();
+        let deadline = began + CONFIRM_WITHIN;
         // Of the queries that every release answers for a whole shard, this one has the shortest answer.
         let mut read = pin!(self.router.query(shard, Query::Nonce(shard, Vec::new()), Consistency::Linearizable));
         let read = match timeout_at(deadline, &mut read).await {
@@ -133,6 +146,7 @@ impl ShardMonitors {
             }
             sleep(CATCH_UP_INTERVAL).await;
         }
+        self.confirmed_at.lock().insert(shard, began);
         Freshness::Confirmed
     }
 }

@@ -4,8 +4,10 @@
 //! [`Subscription::wait`]. If notifications stop, the wait ends after the poll delay instead.
 
 use std::sync::Arc;
+use std::task::{Context, Waker};
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use kindred_core::id::ShardId;
 use kindred_core::state_machine::outcome::Aggregate;
 use kindred_wire::shards::BoxFuture;
@@ -14,8 +16,6 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::freshness::{Freshness, ShardMonitors};
 
-/// Longer than any wait of a watch.
-const NOTIFICATION_TIMEOUT_MS: u64 = 120_000;
 /// How long a follower may need to learn of a commit that a caller already knows.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(40);
 
@@ -95,6 +95,14 @@ impl Subscription {
         }
     }
 
+    /// Takes the place of [`Self::wait`] for a watch without a task. The caller must poll while the shard is not fresh.
+    pub(crate) fn wake_on_change(&mut self, waker: &Waker) {
+        // A task that has used up its budget would otherwise cause a wake-up without a change.
+        if tokio::task::unconstrained(&mut self.changed).poll_unpin(&mut Context::from_waker(waker)).is_ready() {
+            waker.wake_by_ref();
+        }
+    }
+
     /// Runs `read` at the nearest replica, and if that finds nothing, once more after a change that arrives soon. A
     /// watch often starts just after a write, and waiting for it costs less than a linearizable read.
     pub(crate) async fn read_when_caught_up<T, F: Future<Output = Option<T>>>(
@@ -118,7 +126,7 @@ impl Subscription {
 
 fn notification(monitors: &ShardMonitors, shard: ShardId, aggregate: &Aggregate) -> (Notification, u64) {
     let shards = monitors.router.shards();
-    let changed = shards.changed(shard, aggregate.clone(), NOTIFICATION_TIMEOUT_MS);
+    let changed = shards.changed(shard, aggregate.clone(), u64::MAX);
     (changed, shards.notified_index(shard).unwrap_or_default())
 }
 

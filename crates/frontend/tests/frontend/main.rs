@@ -16,6 +16,7 @@ mod middleware;
 mod pairing;
 mod public_gateway;
 mod recovery;
+mod relayed_watches;
 mod remote_shards;
 mod reregistration;
 mod revocations;

@@ -15,7 +15,7 @@ use kindred_wire::convert::raw;
 use kindred_wire::net::{Listener, Net, Stream, Tcp};
 use kindred_wire::pb::edge::v1::multiplex_request::Action;
 use kindred_wire::pb::edge::v1::watches_server::{Watches, WatchesServer};
-use kindred_wire::pb::edge::v1::{MultiplexReply, MultiplexRequest};
+use kindred_wire::pb::edge::v1::{MultiplexReply, MultiplexRequest, RelayReply, RelayRequest};
 use kindred_wire::pb::session::v1::session_client::SessionClient;
 use kindred_wire::pb::session::v1::watch_account_reply::Event;
 use kindred_wire::pb::session::v1::{WatchAccountReply, WatchAccountRequest};
@@ -68,10 +68,10 @@ async fn a_watch_ends_at_the_first_heartbeat_after_its_token_expires() {
     let gateway = start_gateway(&cluster, cluster.net.clone()).await;
     let mut watch = open_watch(&gateway, &phone, &short_token(&cluster, &phone).await).await;
     heartbeat_after(&cluster, Audience::JwtOnly.ttl_ms(), &mut watch).await.unwrap();
-    assert_eq!(cluster.calls("Validate"), 1, "only the start needs a validation");
+    assert_eq!(cluster.calls("Validate"), 0, "the start includes its validation");
 
     let error = heartbeat_after(&cluster, LEEWAY_S * 1_000, &mut watch).await.unwrap_err();
-    assert_eq!((Reason::of(&error), cluster.calls("Validate")), (Some(Reason::ProofInvalid), 2), "{error}");
+    assert_eq!((Reason::of(&error), cluster.calls("Validate")), (Some(Reason::ProofInvalid), 1), "{error}");
     assert!(error.message().contains("expired"), "{error}");
 }
 
@@ -125,12 +125,17 @@ impl Net for LoadBalancer {
     }
 }
 
-/// A node on which no watch ever starts. It passes on the requests that it receives.
+/// A node of release 0.3.0 on which no watch ever starts. It passes on the requests that it receives.
 struct StuckNode(mpsc::UnboundedSender<MultiplexRequest>);
 
 #[tonic::async_trait]
 impl Watches for StuckNode {
     type MultiplexStream = BoxStream<'static, Result<MultiplexReply, Status>>;
+    type RelayStream = BoxStream<'static, Result<RelayReply, Status>>;
+
+    async fn relay(&self, _: Request<Streaming<RelayRequest>>) -> Result<Response<Self::RelayStream>, Status> {
+        Err(Status::unimplemented("no such method"))
+    }
 
     async fn multiplex(
         &self,

@@ -98,7 +98,7 @@ impl Multiplexed {
     }
 }
 
-fn describe(event: pb::MultiplexEvent) -> String {
+pub fn describe(event: pb::MultiplexEvent) -> String {
     let step = match event.step.unwrap() {
         Step::Started(_) => "started".to_owned(),
         Step::Ended(details) => Reason::of(&from_details(details)).unwrap().name().to_owned(),
@@ -123,7 +123,7 @@ async fn many_watches(cluster: &Cluster, account: &AccountId) -> Multiplexed {
 }
 
 /// The leader's reads since the previous call, other than those of the shards' monitors, and the number of those.
-fn leader_reads(cluster: &Cluster) -> (Vec<String>, usize) {
+pub fn leader_reads(cluster: &Cluster) -> (Vec<String>, usize) {
     let reads = cluster.groups.take_leader_calls().into_iter().filter(|call| call.starts_with("read"));
     let (checks, others): (Vec<_>, Vec<_>) = reads.partition(|call| call == "read Nonce");
     (others, checks.len())

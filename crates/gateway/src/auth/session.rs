@@ -1,6 +1,7 @@
 //! Authenticates a device by its session token and DPoP proof. The cluster checks every token linearizably, so a read
 //! that starts after an unlink is refused.
 
+use bytes::Bytes;
 use futures::StreamExt as _;
 use kindred_admission::Scope;
 use kindred_client::dpop::{self, Scheme};
@@ -21,7 +22,7 @@ use super::{Credential, quoted, quoted_claim};
 use crate::State;
 use crate::cluster::unavailable;
 use crate::health::Refused;
-use crate::rpc::methods::VALIDATE;
+use crate::rpc::methods::{Access, Query, VALIDATE};
 use crate::rpc::{Call, decode_reply, not_allowed};
 
 /// The holder of a genuine token. Not `Debug`, because the token is a credential.
@@ -52,37 +53,67 @@ impl Caller {
     }
 }
 
-pub(crate) async fn authenticate(call: &Call) -> Result<Caller, Status> {
-    let state = &*call.state;
-    let verifier = &call.state.dpop;
-    let request = dpop::Request::from_headers("POST", &call.url, &call.headers).ok_or_else(|| {
-        Credential::Token.invalid("this call needs a session token in the Authorization header; RenewToken issues one")
-    })?;
-    // The cluster verifies the signature below. Until then the claims are not used.
-    let claims = token::claims(request.token).ok_or_else(|| Credential::Token.invalid(TokenError::Unreadable))?;
-    let proof = match request.scheme {
-        Scheme::Bearer if verifier.is_required() => Err(dpop::Error::Required),
-        Scheme::Bearer => Ok(None),
-        Scheme::Dpop => verifier.verify(&request).map(Some),
-    };
-    let proof = proof.map_err(|error| match (error, request.proofs.first()) {
-        (dpop::Error::Url, Some(sent)) => url_error(sent, &call.url),
-        (dpop::Error::Method | dpop::Error::IssuedAt, _) => Credential::Dpop.invalid(verifier.explain(&request, error)),
-        _ => dpop_error(verifier, error),
-    })?;
-    let holder = proof.as_ref().map(|proof| *proof.key());
-    let pb::ValidateReply { verdict, set_version, .. } = validate(state, request.token, holder).await?;
-    let denial = denial(verdict, &claims, state.env.clock.wall_ms() / 1_000)?;
-    if let Some(proof) = proof {
-        verifier.consume(proof).map_err(|error| dpop_error(verifier, error))?;
+/// A call's token, which the cluster has yet to validate, and its verified proof.
+pub(crate) struct Credentials<'a> {
+    call: &'a Call,
+    pub(crate) token: &'a str,
+    /// Anyone can have written them.
+    pub(crate) claims: Claims,
+    proof: Option<dpop::Proof>,
+}
+
+impl<'a> Credentials<'a> {
+    pub(crate) fn of(call: &'a Call) -> Result<Self, Status> {
+        let verifier = &call.state.dpop;
+        let request = dpop::Request::from_headers("POST", &call.url, &call.headers).ok_or_else(|| {
+            Credential::Token
+                .invalid("this call needs a session token in the Authorization header; RenewToken issues one")
+        })?;
+        let claims = token::claims(request.token).ok_or_else(|| Credential::Token.invalid(TokenError::Unreadable))?;
+        let proof = match request.scheme {
+            Scheme::Bearer if verifier.is_required() => Err(dpop::Error::Required),
+            Scheme::Bearer => Ok(None),
+            Scheme::Dpop if matches!(call.method.access, Access::Session(Query::WatchAccount)) => {
+                verifier.verify_for_stream(&request).map(Some)
+            }
+            Scheme::Dpop => verifier.verify(&request).map(Some),
+        };
+        let proof = proof.map_err(|error| match (error, request.proofs.first()) {
+            (dpop::Error::Url, Some(sent)) => url_error(sent, &call.url),
+            (dpop::Error::Method | dpop::Error::IssuedAt, _) => {
+                Credential::Dpop.invalid(verifier.explain(&request, error))
+            }
+            _ => dpop_error(verifier, error),
+        })?;
+        Ok(Self { call, token: request.token, claims, proof })
     }
-    call.account.get_or_init(|| claims.account.clone());
-    Ok(Caller { token: request.token.to_owned(), claims, set_version, denial })
+
+    /// The key to which the token must be bound. Empty for a bearer token.
+    pub(crate) fn holder(&self) -> Bytes {
+        self.proof.as_ref().map(|proof| raw(proof.key().as_bytes())).unwrap_or_default()
+    }
+
+    pub(crate) async fn authenticate(self) -> Result<Caller, Status> {
+        let validation = validate(&self.call.state, self.token, self.holder()).await?;
+        self.into_caller(validation)
+    }
+
+    /// `validation` must be the cluster's linearizable verdict on this token and [`Self::holder`].
+    pub(crate) fn into_caller(self, validation: pb::ValidateReply) -> Result<Caller, Status> {
+        let Self { call, token, claims, proof } = self;
+        let State { env, dpop: verifier, .. } = &*call.state;
+        let denial = denial(validation.verdict, &claims, env.clock.wall_ms() / 1_000)?;
+        if let Some(proof) = proof {
+            verifier.consume(proof).map_err(|error| dpop_error(verifier, error))?;
+        }
+        call.account.get_or_init(|| claims.account.clone());
+        Ok(Caller { token: token.to_owned(), claims, set_version: validation.set_version, denial })
+    }
 }
 
 /// Asks the cluster whether an authenticated caller may still read its account.
 pub(crate) async fn recheck(state: &State, caller: &Caller) -> Result<(), Status> {
-    let verdict = validate(state, &caller.token, None).await?.verdict;
+    let verdict = validate(state, &caller.token, Bytes::new()).await?.verdict;
     denial(verdict, &caller.claims, state.env.clock.wall_ms() / 1_000)?.map_or(Ok(()), Err)
 }
 
@@ -91,10 +122,10 @@ pub(crate) fn is_key_current(claims: &Claims, record: &pb::SessionRecord) -> boo
     PublicKey::from_slice(&record.device_key).is_some_and(|key| token::signing::thumbprint(&key) == claims.holder)
 }
 
-async fn validate(state: &State, token: &str, holder: Option<PublicKey>) -> Result<pb::ValidateReply, Status> {
+async fn validate(state: &State, token: &str, holder: Bytes) -> Result<pb::ValidateReply, Status> {
     let request = pb::ValidateRequest {
         token: token.to_owned(),
-        holder: holder.map(|key| raw(key.as_bytes())).unwrap_or_default(),
+        holder,
         level: pb::Level::Linearizable.into(),
         ..Default::default()
     };

@@ -24,7 +24,7 @@ pub(crate) type Events = BoxStream<'static, Result<Event, Interruption>>;
 pub(crate) struct Event {
     /// The encoded reply message.
     pub(crate) reply: Bytes,
-    /// Whether the node has spared the gateway a validation of the caller's token.
+    /// Set on a heartbeat if the node has spared the gateway a validation of the caller's token.
     pub(crate) is_token_trusted: bool,
 }
 

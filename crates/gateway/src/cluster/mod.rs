@@ -4,8 +4,10 @@
 //! caller gets OUTCOME_UNKNOWN, and decides whether to repeat it.
 
 pub(crate) mod buffer;
+mod hang;
 mod multiplex;
 pub(crate) mod pool;
+pub(crate) mod resumptions;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,11 +17,10 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use http::uri::PathAndQuery;
-use kindred_admission::Scope;
+use kindred_admission::{CREDIT_METADATA, Credit, Scope, WaitingRoom};
 use kindred_health::steps::GatewayRefusal;
 use kindred_wire::net::{Net, channel};
 use kindred_wire::nonce;
-use kindred_wire::pb::edge::v1::multiplex_request::Action;
 use kindred_wire::reason::Reason;
 use kindred_wire::resend::resend_if_unsent;
 use kindred_wire::status::{self, Failure, SCOPE, WHY};
@@ -36,7 +37,9 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 use self::buffer::Events;
+use self::hang::{MonitoredNet, Priority};
 use self::multiplex::Multiplexer;
+pub(crate) use self::multiplex::WatchStart;
 use self::pool::Pool;
 use crate::health::Refused;
 use crate::rpc::codec::BytesCodec;
@@ -69,6 +72,8 @@ struct Node {
     is_serving: Mutex<Option<bool>>,
     /// Whether the last health check found that the node answers, but lacks a shard.
     is_degraded: AtomicBool,
+    urgent_net: Arc<MonitoredNet>,
+    other_net: Arc<MonitoredNet>,
     /// A busy node reads the connections that have carried an urgent call before the others.
     urgent_connections: Pool,
     other_connections: Pool,
@@ -104,7 +109,7 @@ impl Cluster {
     }
 
     /// Calls the first serving node, and others if necessary. Every error has a [`Reason`]. Of the node's metadata,
-    /// only the nonce is returned.
+    /// only the nonce and the credit are returned.
     pub(crate) async fn call(
         &self,
         method: &Method,
@@ -114,13 +119,44 @@ impl Cluster {
         self.with_failover(&self.best_first(), method, |node| node.call(method, &message, &metadata)).await
     }
 
+    /// Like [`Self::call`], but hands the credit to `room`. Only that of the preferred node counts, because the others
+    /// get few calls and may be in another region (P5).
+    pub(crate) async fn call_for_credit(
+        &self,
+        method: &Method,
+        message: Bytes,
+        metadata: MetadataMap,
+        room: &WaitingRoom,
+    ) -> Result<Response<Replies>, Status> {
+        let nodes = &self.best_first();
+        let message = &message;
+        let metadata = &metadata;
+        let call = self.with_failover(nodes, method, |node| async move {
+            let result = node.call(method, message, metadata).await;
+            let credit = match &result {
+                // A node of an earlier release states none.
+                Ok(response) => credit_of(response.metadata()).or(Some(Credit::Unlimited)),
+                Err(error) => credit_of(error.metadata()),
+            };
+            if nodes.first().is_some_and(|preferred| preferred.address == node.address)
+                && let Some(credit) = credit
+            {
+                room.set_credit(credit);
+            }
+            result
+        });
+        let mut response = call.await?;
+        response.metadata_mut().remove(CREDIT_METADATA);
+        Ok(response)
+    }
+
     /// Like [`Self::call`], for a stream. With `multiplexed`, which is the same request, it shares one if it can.
     pub(crate) async fn watch(
         &self,
         method: &Method,
         message: Bytes,
         metadata: MetadataMap,
-        multiplexed: Option<Action>,
+        multiplexed: Option<WatchStart>,
     ) -> Result<Response<Events>, Status> {
         let message = &message;
         let metadata = &metadata;
@@ -191,6 +227,7 @@ impl Cluster {
             let nodes = changes.borrow_and_update().clone();
             tokio::select! {
                 _ = futures::future::join_all(nodes.iter().map(|node| self.check_node(node))) => {}
+                () = self.close_hung_connections() => {}
                 _ = changes.changed() => {}
             }
         }
@@ -232,15 +269,19 @@ impl Node {
         // A node that multiplexes leaves the pool for watches nearly empty, so its streams use that share.
         let quarter = connections_max / 4;
         channel(net.clone(), address).map_err(|_| Error::Address(address.to_owned()))?;
+        let urgent_net = MonitoredNet::new(net, Priority::Urgent);
+        let other_net = MonitoredNet::new(net, Priority::Low);
         Ok(Self {
             address: address.to_owned(),
             is_serving: Mutex::new(None),
             is_degraded: AtomicBool::new(false),
-            urgent_connections: Pool::new(net, address, quarter),
-            other_connections: Pool::new(net, address, quarter),
-            watch_connections: Pool::new(net, address, 2 * quarter),
+            urgent_net: urgent_net.clone(),
+            other_net: other_net.clone(),
+            urgent_connections: Pool::new(urgent_net.clone(), address, quarter),
+            other_connections: Pool::new(other_net.clone(), address, quarter),
+            watch_connections: Pool::new(other_net, address, 2 * quarter),
             has_refused_watch: AtomicBool::new(false),
-            watches: Multiplexer::new(net.clone(), address.to_owned(), (2 * quarter).max(2)),
+            watches: Multiplexer::new(urgent_net, address.to_owned(), (2 * quarter).max(2)),
         })
     }
 
@@ -249,10 +290,10 @@ impl Node {
         method: &Method,
         message: &Bytes,
         metadata: &MetadataMap,
-        multiplexed: Option<&Action>,
+        multiplexed: Option<&WatchStart>,
     ) -> Result<Response<Events>, Status> {
-        if let Some(action) = multiplexed
-            && let Some(result) = self.watches.watch(action).await
+        if let Some(start) = multiplexed
+            && let Some(result) = self.watches.watch(start).await
         {
             return result;
         }
@@ -334,7 +375,15 @@ async fn attempt(
         let (metadata, reply, _) = grpc.unary(request, path, BytesCodec::any()).await?.into_parts();
         (metadata, stream::iter([Ok(reply)]).boxed())
     };
-    Ok(nonce::reply(replies, &nonce::from_reply(&metadata).unwrap_or_default()))
+    let mut response = nonce::reply(replies, &nonce::from_reply(&metadata).unwrap_or_default());
+    if let Some(credit) = metadata.get(CREDIT_METADATA) {
+        response.metadata_mut().insert(CREDIT_METADATA, credit.clone());
+    }
+    Ok(response)
+}
+
+fn credit_of(metadata: &MetadataMap) -> Option<Credit> {
+    Credit::parse(metadata.get(CREDIT_METADATA)?.to_str().ok()?)
 }
 
 /// A failure of the gateway, after which the same call can be repeated.
@@ -344,7 +393,8 @@ pub(crate) fn unavailable(cause: &str) -> Status {
 
 /// Whether another node may have room. Repeating a call that its shard refused would multiply that shard's load.
 fn is_node_overloaded(error: &Status) -> bool {
-    status::metadata(error).get(SCOPE).is_none_or(|scope| scope == Scope::Node.name())
+    let is_storm = matches!(credit_of(error.metadata()), Some(Credit::PerSecond(_)));
+    !is_storm && status::metadata(error).get(SCOPE).is_none_or(|scope| scope == Scope::Node.name())
 }
 
 fn causes(status: &Status) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {

@@ -1,4 +1,5 @@
-//! Carries the watches at one node on a few `Watches/Multiplex` streams.
+//! Carries the watches at one node on a few `Watches/Relay` streams, and writes their heartbeats. A node of release
+//! 0.3.0 gets `Watches/Multiplex` streams, and writes the heartbeats itself.
 //!
 //! **Invariant:** reading a stream never waits for a client, and every watch learns when its stream ends.
 
@@ -6,19 +7,23 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt as _;
+use bytes::Bytes;
 use futures::channel::{mpsc, oneshot};
+use futures::{StreamExt as _, TryStreamExt as _};
 use http::HeaderMap;
 use kindred_wire::calls::MULTIPLEXED_WATCHES_MAX;
+use kindred_wire::heartbeats::{HEARTBEAT_MS, Heartbeats};
 use kindred_wire::net::{Net, channel};
 use kindred_wire::pb::edge::v1 as pb;
 use kindred_wire::pb::edge::v1::multiplex_event::Step;
 use kindred_wire::pb::edge::v1::multiplex_request::Action;
 use kindred_wire::pb::edge::v1::watches_client::WatchesClient;
+use kindred_wire::pb::session::v1::ValidateReply;
 use kindred_wire::reason::Reason;
 use kindred_wire::trace::{self, Carrier};
 use kindred_wire::{nonce, status};
 use parking_lot::Mutex;
+use prost::Message as _;
 use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
@@ -33,8 +38,30 @@ const AGE_MAX: Duration = Duration::from_secs(10 * 60);
 const UNAVAILABLE_AGE_MAX: Duration = Duration::from_secs(5);
 /// An open stream would delay its node's shutdown, so it is closed after this long without a watch.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a node that lacks the method is not asked again. Only its first refusal is logged.
+/// How long a node that lacks a method is not asked again. Only its first refusal is logged.
 const UNSUPPORTED_FOR: Duration = Duration::from_secs(60);
+
+/// The request for a watch on a shared stream.
+#[derive(Clone)]
+pub(crate) struct WatchStart {
+    pub(crate) action: Action,
+    /// If not empty, the node validates it first, and the response has the [`ValidateReply`] as an extension. A
+    /// response without one means that the node cannot do that, and has started no watch.
+    pub(crate) token: String,
+    pub(crate) holder: Bytes,
+}
+
+impl From<Action> for WatchStart {
+    fn from(action: Action) -> Self {
+        Self { action, token: String::new(), holder: Bytes::new() }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Protocol {
+    Relay,
+    Multiplex,
+}
 
 pub(super) struct Multiplexer {
     net: Arc<dyn Net>,
@@ -43,32 +70,35 @@ pub(super) struct Multiplexer {
     streams_max: usize,
     /// Oldest first.
     streams: Mutex<Vec<Arc<Stream>>>,
-    unsupported_until: Mutex<Option<Instant>>,
+    unsupported_until: Mutex<BTreeMap<Protocol, Instant>>,
 }
 
 /// One call, on a connection of its own.
 struct Stream {
+    protocol: Protocol,
     opened: Instant,
     watches: Mutex<Watches>,
 }
 
 struct Watches {
     /// Closed once the stream has ended. The gateway's limit on streams bounds it while the node reads.
-    requests: mpsc::UnboundedSender<pb::MultiplexRequest>,
+    requests: mpsc::UnboundedSender<pb::RelayRequest>,
     age_max: Duration,
     last_id: u64,
     open: BTreeMap<u64, Watch>,
+    heartbeats: Heartbeats,
 }
 
 struct Watch {
     /// `None` once the watch has started.
     started: Option<oneshot::Sender<Start>>,
+    validation: Option<Box<ValidateReply>>,
     buffer: Buffer,
 }
 
 enum Start {
     /// With the nonce for the device's next proof.
-    Accepted(Vec<u8>),
+    Accepted(Vec<u8>, Option<Box<ValidateReply>>),
     Refused(Status),
     StreamFailed(Status),
 }
@@ -85,55 +115,83 @@ impl Multiplexer {
     }
 
     /// Starts a watch. Returns `None` if the node is of a release without multiplexing.
-    pub(super) async fn watch(&self, action: &Action) -> Option<Result<Response<Events>, Status>> {
+    pub(super) async fn watch(&self, request: &WatchStart) -> Option<Result<Response<Events>, Status>> {
         let mut may_retry = true;
-        while self.unsupported_until.lock().is_none_or(|until| Instant::now() >= until) {
+        loop {
+            let protocol = self.best_protocol();
+            if protocol != Some(Protocol::Relay) && !request.token.is_empty() {
+                return Some(Ok(Response::new(futures::stream::empty().boxed())));
+            }
+            let protocol = protocol?;
             let (started, start) = oneshot::channel();
             let (buffer, events) = Buffer::new();
-            let registration = self.register(action.clone(), Watch { started: Some(started), buffer })?;
+            let watch = Watch { started: Some(started), validation: None, buffer };
+            let registration = self.register(protocol, request.clone(), watch)?;
             match start.await.ok()? {
-                Start::Accepted(next_nonce) => {
+                Start::Accepted(next_nonce, validation) => {
                     let events = events.inspect(move |_| {
                         let _kept = &registration;
                     });
-                    return Some(Ok(nonce::reply(events.boxed(), &next_nonce)));
+                    let mut response = nonce::reply(events.boxed(), &next_nonce);
+                    if let Some(validation) = validation {
+                        response.extensions_mut().insert(*validation);
+                    }
+                    return Some(Ok(response));
                 }
                 Start::Refused(status) => return Some(Err(status)),
                 Start::StreamFailed(status)
                     if status.code() == Code::Unimplemented || Reason::of(&status).is_some() =>
                 {
-                    if self.unsupported_until.lock().replace(Instant::now() + UNSUPPORTED_FOR).is_none() {
-                        tracing::warn!(
-                            node = %self.address,
-                            error = status.message(),
-                            "node cannot multiplex watches, so each costs a stream and a validation at every \
-                             heartbeat; upgrade the node"
-                        );
-                    }
+                    self.record_unsupported(protocol, &status);
                 }
                 // The node may only have closed an old connection.
                 Start::StreamFailed(_) if registration.id > 1 && std::mem::take(&mut may_retry) => {}
                 Start::StreamFailed(status) => return Some(Err(status)),
             }
         }
-        None
     }
 
-    fn register(&self, action: Action, watch: Watch) -> Option<Registration> {
+    fn best_protocol(&self) -> Option<Protocol> {
+        let unsupported_until = self.unsupported_until.lock();
+        let may_work = |protocol: &Protocol| unsupported_until.get(protocol).is_none_or(|at| Instant::now() >= *at);
+        [Protocol::Relay, Protocol::Multiplex].into_iter().find(may_work)
+    }
+
+    fn record_unsupported(&self, protocol: Protocol, refusal: &Status) {
+        if self.unsupported_until.lock().insert(protocol, Instant::now() + UNSUPPORTED_FOR).is_some() {
+            return;
+        }
+        match protocol {
+            Protocol::Relay => tracing::info!(
+                node = %self.address,
+                error = refusal.message(),
+                "node cannot leave heartbeats to the gateway, so its watches cost more; upgrade the node"
+            ),
+            Protocol::Multiplex => tracing::warn!(
+                node = %self.address,
+                error = refusal.message(),
+                "node cannot multiplex watches, so each costs a stream and a validation at every heartbeat; upgrade \
+                 the node"
+            ),
+        }
+    }
+
+    fn register(&self, protocol: Protocol, start: WatchStart, watch: Watch) -> Option<Registration> {
         let mut streams = self.streams.lock();
         streams.retain(|stream| !stream.watches.lock().requests.is_closed());
         let too_old = streams.iter().rev().filter(|_| streams.len() >= self.streams_max);
-        for stream in streams.iter().filter(|stream| stream.takes_watches()).chain(too_old) {
+        let candidates = streams.iter().filter(|stream| stream.takes_watches()).chain(too_old);
+        for stream in candidates.filter(|stream| stream.protocol == protocol) {
             let mut watches = stream.watches.lock();
             if !watches.requests.is_closed() && watches.open.len() < MULTIPLEXED_WATCHES_MAX {
-                return Some(Registration { stream: stream.clone(), id: watches.start(action, watch) });
+                return Some(Registration { stream: stream.clone(), id: watches.start(start, watch) });
             }
         }
         let connection = channel(self.net.clone(), &self.address).ok()?;
         let (requests, queued) = mpsc::unbounded();
-        let mut watches = Watches { requests, age_max: AGE_MAX, last_id: 0, open: BTreeMap::new() };
-        let id = watches.start(action, watch);
-        let stream = Arc::new(Stream { opened: Instant::now(), watches: Mutex::new(watches) });
+        let mut watches = Watches::new(requests);
+        let id = watches.start(start, watch);
+        let stream = Arc::new(Stream { protocol, opened: Instant::now(), watches: Mutex::new(watches) });
         tokio::spawn(stream.clone().run(connection, queued));
         streams.push(stream.clone());
         Some(Registration { stream, id })
@@ -146,7 +204,7 @@ impl Stream {
         self.opened.elapsed() < watches.age_max && !watches.requests.is_closed()
     }
 
-    async fn run(self: Arc<Self>, connection: Channel, requests: mpsc::UnboundedReceiver<pb::MultiplexRequest>) {
+    async fn run(self: Arc<Self>, connection: Channel, requests: mpsc::UnboundedReceiver<pb::RelayRequest>) {
         let ended = tokio::select! {
             ended = self.receive(connection, requests) => ended,
             () = self.close_when_idle() => return,
@@ -165,13 +223,18 @@ impl Stream {
     async fn receive(
         &self,
         connection: Channel,
-        requests: mpsc::UnboundedReceiver<pb::MultiplexRequest>,
+        requests: mpsc::UnboundedReceiver<pb::RelayRequest>,
     ) -> Result<(), Status> {
         let mut client = WatchesClient::new(connection);
-        let mut replies = client.multiplex(requests).await?.into_inner();
-        while let Some(reply) = replies.message().await? {
-            let mut watches = self.watches.lock();
-            reply.events.into_iter().for_each(|event| watches.deliver(event));
+        let mut replies = match self.protocol {
+            Protocol::Relay => client.relay(requests).await?.into_inner().boxed(),
+            Protocol::Multiplex => {
+                let replies = client.multiplex(requests.map(without_token)).await?.into_inner();
+                replies.map_ok(|reply| pb::RelayReply { events: reply.events, ..Default::default() }).boxed()
+            }
+        };
+        while let Some(reply) = replies.try_next().await? {
+            self.watches.lock().apply(reply);
         }
         Ok(())
     }
@@ -188,23 +251,52 @@ impl Stream {
     }
 }
 
+fn without_token(request: pb::RelayRequest) -> pb::MultiplexRequest {
+    request.watch.unwrap_or_default()
+}
+
 impl Watches {
-    fn start(&mut self, action: Action, watch: Watch) -> u64 {
+    fn new(requests: mpsc::UnboundedSender<pb::RelayRequest>) -> Self {
+        let heartbeats = Heartbeats::new(HEARTBEAT_MS);
+        Self { requests, age_max: AGE_MAX, last_id: 0, open: BTreeMap::new(), heartbeats }
+    }
+
+    fn start(&mut self, WatchStart { action, token, holder }: WatchStart, watch: Watch) -> u64 {
         let mut headers = HeaderMap::new();
         trace::inject(&mut headers);
         let Carrier { traceparent, tracestate } = Carrier::from_headers(&headers);
         self.last_id += 1;
         let id = self.last_id;
         self.open.insert(id, watch);
+        if let Action::Account(start) = &action {
+            self.heartbeats.add(id, start);
+        }
+        let watch = Some(pb::MultiplexRequest { id, action: Some(action), traceparent, tracestate });
         // If this fails, the stream has ended and is about to tell all its watches.
-        _ = self.requests.unbounded_send(pb::MultiplexRequest { id, action: Some(action), traceparent, tracestate });
+        _ = self.requests.unbounded_send(pb::RelayRequest { watch, token, holder });
         id
     }
 
     fn cancel(&mut self, id: u64) {
+        self.heartbeats.remove(id);
         if self.open.remove(&id).is_some() {
             let action = Some(Action::Cancel(pb::CancelWatch {}));
-            _ = self.requests.unbounded_send(pb::MultiplexRequest { id, action, ..Default::default() });
+            let watch = Some(pb::MultiplexRequest { id, action, ..Default::default() });
+            _ = self.requests.unbounded_send(pb::RelayRequest { watch, ..Default::default() });
+        }
+    }
+
+    fn apply(&mut self, reply: pb::RelayReply) {
+        let heartbeats = self.heartbeats.apply(&reply);
+        for validation in reply.validations {
+            if let Some(watch) = self.open.get_mut(&validation.id) {
+                watch.validation = validation.reply.map(Box::new);
+            }
+        }
+        reply.events.into_iter().for_each(|event| self.deliver(event));
+        for heartbeat in heartbeats {
+            let step = Some(Step::Reply(heartbeat.reply.encode_to_vec().into()));
+            self.deliver(pb::MultiplexEvent { id: heartbeat.id, step, token_trusted: heartbeat.is_token_trusted });
         }
     }
 
@@ -213,7 +305,7 @@ impl Watches {
         match step {
             Step::Started(next_nonce) => {
                 if let Some(started) = watch.started.take() {
-                    _ = started.send(Start::Accepted(next_nonce.to_vec()));
+                    _ = started.send(Start::Accepted(next_nonce.to_vec(), watch.validation.take()));
                 }
             }
             Step::Reply(reply) => {
@@ -255,8 +347,9 @@ mod tests {
         // The test never yields, so no stream connects.
         let multiplexer = Multiplexer::new(Arc::new(kindred_wire::net::Tcp), "127.0.0.1:0".to_owned(), 2);
         let registrations = [(); 4].map(|()| {
-            let watch = Watch { started: None, buffer: Buffer::new().0 };
-            let registration = multiplexer.register(Action::Account(Default::default()), watch).unwrap();
+            let watch = Watch { started: None, validation: None, buffer: Buffer::new().0 };
+            let registration =
+                multiplexer.register(Protocol::Relay, Action::Account(Default::default()).into(), watch).unwrap();
             registration.stream.watches.lock().age_max = Duration::ZERO;
             registration
         });
@@ -266,12 +359,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_stream_soon_takes_no_watches_once_its_node_cannot_reach_a_shard() {
         let (requests, _queued) = mpsc::unbounded();
-        let watches = Mutex::new(Watches { requests, age_max: AGE_MAX, last_id: 0, open: BTreeMap::new() });
-        let stream = Stream { opened: Instant::now(), watches };
+        let watches = Mutex::new(Watches::new(requests));
+        let stream = Stream { protocol: Protocol::Relay, opened: Instant::now(), watches };
         sleep(UNAVAILABLE_AGE_MAX).await;
         for (reason, takes_watches) in [(Reason::AccountNotFound, true), (Reason::ShardUnavailable, false)] {
-            let watch = Watch { started: None, buffer: Buffer::new().0 };
-            let id = stream.watches.lock().start(Action::Account(pb::StartAccountWatch::default()), watch);
+            let watch = Watch { started: None, validation: None, buffer: Buffer::new().0 };
+            let id = stream.watches.lock().start(Action::Account(Default::default()).into(), watch);
             let step = Some(Step::Ended(Status::from(Failure::new(reason)).details().to_vec().into()));
             stream.watches.lock().deliver(pb::MultiplexEvent { id, step, token_trusted: false });
             assert_eq!(stream.takes_watches(), takes_watches, "{reason:?}");

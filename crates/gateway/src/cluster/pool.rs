@@ -23,8 +23,7 @@ pub(super) struct Pool {
 
 impl Pool {
     /// A pool may have one connection even if `connections_max` is 0.
-    pub(super) fn new(net: &Arc<dyn Net>, address: &str, connections_max: usize) -> Self {
-        let net = net.clone();
+    pub(super) fn new(net: Arc<dyn Net>, address: &str, connections_max: usize) -> Self {
         let address = address.to_owned();
         Self { net, address, connections_max: connections_max.max(1), connections: Mutex::default() }
     }
@@ -58,7 +57,7 @@ mod tests {
     #[tokio::test]
     async fn a_full_pool_spreads_further_calls_over_its_connections() {
         // A channel connects only when it is first used.
-        let pool = Pool::new(&(Arc::new(kindred_wire::net::Tcp) as Arc<dyn Net>), "127.0.0.1:7400", 2);
+        let pool = Pool::new(Arc::new(kindred_wire::net::Tcp), "127.0.0.1:7400", 2);
         let mut calls = Vec::new();
         let mut loads_with = |count| {
             calls.resize_with(count, || pool.connection().unwrap());

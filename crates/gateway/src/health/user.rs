@@ -45,10 +45,10 @@ impl User<'_> {
 
     /// The hashes equal those of the nodes, so that a user whom both refuse counts once.
     pub(super) fn attempt(&self) -> Attempt {
-        let prefix = AddressPrefix::parse(&self.address.to_string());
-        let address = prefix.map(|prefix| sources::address(hash(b"address source", prefix.as_bytes())));
+        let prefix = AddressPrefix::of(self.address);
+        let address = sources::address(hash(b"address source", prefix.as_bytes()));
         let account = self.account.map(|account| sources::account(hash(b"account source", account)));
-        Attempt::new(&Vec::from_iter(account.into_iter().chain(address)), &[])
+        Attempt::new(&Vec::from_iter(account.into_iter().chain([address])), &[])
     }
 }
 

@@ -28,6 +28,10 @@ pub(crate) enum Rejection {
         /// Spares the device the attempt with which it would learn the nonce of a restarted gateway.
         dpop_nonce: Option<String>,
     },
+    /// The nodes have no room for this new pairing yet.
+    Credit {
+        retry_after: Duration,
+    },
     Method(String),
     /// The path is that of an allowed method behind a prefix.
     Prefix(String),
@@ -71,9 +75,16 @@ impl Rejection {
             Self::Pacing { retry_after, dpop_nonce } => {
                 let wait_ms = u64::try_from(retry_after.as_millis()).unwrap_or(u64::MAX);
                 let why = "many devices are reconnecting; keep the credentials and try again later";
-                let failure = failure(Reason::Overloaded, why).with(SCOPE, Scope::Gateway.name());
+                let failure =
+                    failure(Reason::Overloaded, why).with(SCOPE, Scope::Gateway.name()).with("reconnect", "paced");
                 let failure = dpop_nonce.iter().fold(failure, |failure, nonce| failure.with("dpop_nonce", nonce));
                 ("pacing", StatusCode::SERVICE_UNAVAILABLE, failure.after(wait_ms))
+            }
+            Self::Credit { retry_after } => {
+                let wait_ms = u64::try_from(retry_after.as_millis()).unwrap_or(u64::MAX);
+                let why = "many devices are linking, and this one is in line; try again later with the same key";
+                let failure = failure(Reason::Overloaded, why).with(SCOPE, Scope::Node.name()).with("waiting", true);
+                ("credit", StatusCode::SERVICE_UNAVAILABLE, failure.after(wait_ms))
             }
             Self::Prefix(seen) => {
                 let why = &format!("the gateway got the path {seen}; its proxy must remove the prefix");
@@ -113,6 +124,7 @@ impl Rejection {
             Self::Concurrency(exceeded) => exceeded.refused(),
             Self::Rate(_) => Refused::retryable(GatewayRefusal::Rate),
             Self::Pacing { .. } => return None,
+            Self::Credit { .. } => Refused::retryable(GatewayRefusal::NoCredit),
             Self::Method(seen) => Refused::of_value(GatewayRefusal::Method, seen),
             Self::Prefix(seen) => Refused::of_value(GatewayRefusal::Path, seen),
             Self::ContentType(seen) => Refused::of_value(GatewayRefusal::Request, seen),

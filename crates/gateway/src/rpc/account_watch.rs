@@ -14,8 +14,8 @@ use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::watch_account_reply::Event;
 use kindred_wire::reason::Reason;
 use kindred_wire::status::Failure;
-use kindred_wire::token::unverified_kid;
-use tokio::time::timeout;
+use kindred_wire::token::{Claims, unverified_kid};
+use tokio::time::{sleep, timeout};
 use tonic::metadata::MetadataMap;
 use tonic::{Response, Status};
 
@@ -24,15 +24,23 @@ use super::redact::Redact as _;
 use super::watch::STREAM_MS_HEADER;
 use super::{Call, CallResult, decode_reply, encode};
 use crate::State;
-use crate::auth::session::{self, Caller};
+use crate::auth::session::{self, Caller, Credentials};
+use crate::cluster::WatchStart;
 use crate::cluster::buffer::{self, Events, Interruption};
 use crate::quota::Holder;
 
 /// How long a watch tries to continue on another connection before its client must reconnect.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pause before another attempt, while the shard elects a leader in place of the lost node.
+const RESUME_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 impl Call {
-    pub(super) async fn watch_account(&self, caller: Caller, request: pb::WatchAccountRequest) -> CallResult {
+    pub(super) async fn watch_account(
+        &self,
+        credentials: Credentials<'_>,
+        request: pb::WatchAccountRequest,
+    ) -> CallResult {
+        let (caller, events) = self.authenticate_and_start(credentials, &request).await?;
         caller.require_live_in(&request.account)?;
         // A watch from a later version could skip an unlink of the caller that commits after its validation.
         if request.from_set_version > caller.set_version {
@@ -52,7 +60,10 @@ impl Call {
             is_deleted: false,
         });
         let open = async move {
-            watch.open(self.metadata()?).await?;
+            match events {
+                Some(events) => watch.events = events,
+                None => watch.open(self.metadata()?).await?,
+            }
             self.state.counts.watch(self.user(), session, self.headers.contains_key(STREAM_MS_HEADER));
             let replies = stream::try_unfold(watch, |mut watch| async move {
                 Ok::<_, Status>(watch.next().await?.map(|reply| (reply, watch)))
@@ -61,6 +72,32 @@ impl Call {
         };
         self.open_stream(Holder::Session(session), open).await
     }
+
+    /// Does both in one call to the cluster. If the node cannot, or the account is not the token's, only authenticates.
+    async fn authenticate_and_start(
+        &self,
+        credentials: Credentials<'_>,
+        request: &pb::WatchAccountRequest,
+    ) -> Result<(Caller, Option<Events>), Status> {
+        if credentials.claims.account.as_bytes() == &request.account[..] {
+            let action = Action::Account(start(credentials.token, &credentials.claims, request.from_set_version, 0));
+            let start = WatchStart { action, token: credentials.token.to_owned(), holder: credentials.holder() };
+            // Such a start never gets a stream of its own, so it needs no message.
+            let started = self.state.cluster.watch(self.method, bytes::Bytes::new(), self.metadata()?, Some(start));
+            let (_, events, mut extensions) = started.await?.into_parts();
+            if let Some(validation) = extensions.remove() {
+                return Ok((credentials.into_caller(validation)?, Some(events)));
+            }
+        }
+        Ok((credentials.authenticate().await?, None))
+    }
+}
+
+fn start(token: &str, claims: &Claims, from_set_version: u64, from_record_version: u64) -> StartAccountWatch {
+    let account = raw(claims.account.as_bytes());
+    let home_region = claims.region.clone();
+    let request = Some(pb::WatchAccountRequest { account, from_set_version, home_region, from_record_version });
+    StartAccountWatch { request, token_key: unverified_kid(token).unwrap_or_default(), ..Default::default() }
 }
 
 struct AccountWatch {
@@ -81,19 +118,13 @@ struct AccountWatch {
 
 impl AccountWatch {
     async fn open(&mut self, metadata: MetadataMap) -> Result<(), Status> {
-        let request = pb::WatchAccountRequest {
-            account: raw(self.caller.claims.account.as_bytes()),
-            from_set_version: self.set_version,
-            home_region: self.caller.claims.region.clone(),
-            from_record_version: self.record_version,
-        };
-        let message = encode(&request);
-        let multiplexed = Action::Account(StartAccountWatch {
-            request: Some(request),
+        let start = StartAccountWatch {
             known_set_version: self.caller.set_version,
-            token_key: unverified_kid(&self.caller.token).unwrap_or_default(),
             since_heartbeat_ms: self.state.env.clock.monotonic_ms().saturating_sub(self.heartbeat_at_ms),
-        });
+            ..start(&self.caller.token, &self.caller.claims, self.set_version, self.record_version)
+        };
+        let message = start.request.as_ref().map(encode).unwrap_or_default();
+        let multiplexed = Action::Account(start).into();
         self.events = self.state.cluster.watch(self.method, message, metadata, Some(multiplexed)).await?.into_inner();
         Ok(())
     }
@@ -102,6 +133,10 @@ impl AccountWatch {
     async fn next(&mut self) -> Result<Option<bytes::Bytes>, Status> {
         while !self.is_deleted {
             match self.events.next().await {
+                Some(Ok(event)) if event.is_token_trusted && !self.is_token_expired() => {
+                    self.heartbeat_at_ms = self.state.env.clock.monotonic_ms();
+                    return Ok(Some(event.reply));
+                }
                 Some(Ok(event)) => {
                     if let Some(reply) = Box::pin(self.examine(event)).await? {
                         return Ok(Some(reply));
@@ -119,8 +154,24 @@ impl AccountWatch {
     /// Continues on another connection, so that the loss of a node does not make its devices reconnect.
     async fn resume(&mut self) -> Result<(), Status> {
         let state = self.state.clone();
-        let resumed = state.quotas.resumptions.run_in_turn(move || self.open(MetadataMap::new()));
-        timeout(RESUME_TIMEOUT, resumed).await.unwrap_or_else(|_| Err(Interruption::ConnectionLost.into()))
+        let token = self.caller.token.clone();
+        let resumed = state.resumptions.run(&token, move || timeout(RESUME_TIMEOUT, self.reopen())).await;
+        resumed.unwrap_or_else(|_| Err(Interruption::ConnectionLost.into()))
+    }
+
+    async fn reopen(&mut self) -> Result<(), Status> {
+        loop {
+            match self.open(MetadataMap::new()).await {
+                Err(error)
+                    if Reason::of(&error) == Some(Reason::ShardUnavailable) && self.state.cluster.can_answer() => {}
+                result => return result,
+            }
+            sleep(RESUME_RETRY_DELAY).await;
+        }
+    }
+
+    fn is_token_expired(&self) -> bool {
+        self.caller.claims.is_expired(self.state.env.clock.wall_ms() / 1_000)
     }
 
     /// Returns the reply for the client, unless it already has what the event says.
@@ -151,7 +202,8 @@ impl AccountWatch {
             }
             Some(Event::Heartbeat(_)) => {
                 self.heartbeat_at_ms = self.state.env.clock.monotonic_ms();
-                is_accepted = event.is_token_trusted && !claims.is_expired(self.state.env.clock.wall_ms() / 1_000);
+                // A heartbeat that needs no validation is not examined.
+                is_accepted = false;
             }
             Some(Event::Deleted(_)) => self.is_deleted = true,
             Some(Event::LinkRequested(_)) => self.has_link_request = true,

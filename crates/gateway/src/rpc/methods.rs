@@ -22,6 +22,8 @@ pub(crate) const VALIDATE: Method = Method::if_public(row_of("/kindred.session.v
 /// The gateway also calls this itself, for `GET /status`.
 pub(crate) const GET_SUMMARY: Method = Method::if_public(row_of("/kindred.status.v1.Status/GetSummary")).unwrap();
 
+pub(crate) const DIAGNOSE: Method = Method::if_public(row_of("/kindred.status.v1.Status/Diagnose")).unwrap();
+
 pub(crate) const WATCH_TICKET: Method = Method::if_public(row_of("/kindred.pairing.v1.Pairing/WatchTicket")).unwrap();
 
 pub(crate) const RENEW_TOKEN: Method = Method::if_public(row_of("/kindred.session.v1.Session/RenewToken")).unwrap();

@@ -5,6 +5,7 @@
 
 mod account_watch;
 pub(crate) mod codec;
+mod credit;
 mod metadata;
 pub(crate) mod methods;
 mod reads;
@@ -38,7 +39,7 @@ use tower::{Layer as _, ServiceExt as _};
 
 use self::codec::BytesCodec;
 pub(crate) use self::metadata::client_metadata;
-use self::methods::{Access, Kind, Method, RENEW_TOKEN, WATCH_TICKET};
+use self::methods::{Access, DIAGNOSE, GET_SUMMARY, Kind, Method, RENEW_TOKEN, WATCH_TICKET};
 use self::redact::Redact;
 use crate::State;
 use crate::cluster::{Replies, unavailable};
@@ -127,11 +128,13 @@ impl Call {
         let unanswered = Unanswered(&self);
         let result = match self.method.access {
             Access::Unchecked if self.method.path == WATCH_TICKET.path => self.watch_ticket(message).await,
+            Access::Unchecked if self.method.path == GET_SUMMARY.path => self.get_summary(message).await,
+            Access::Unchecked if self.method.path == DIAGNOSE.path => self.diagnose(message).await,
             Access::Unchecked => self.forward(message).await,
             Access::Proof if self.method.path == RENEW_TOKEN.path => self.renew_token(message).await,
             Access::Proof | Access::ScanTicket => self.signed(message).await,
-            Access::OpenTicket => self.open_ticket(message).await,
-            Access::GetNonce => self.get_nonce(message).await,
+            Access::OpenTicket => Box::pin(self.open_ticket(message)).await,
+            Access::GetNonce => Box::pin(self.get_nonce(message)).await,
             Access::Join => self.join(message).await,
             Access::Register => self.register(message).await,
             Access::StartRecovery => self.start_recovery(message).await,
@@ -212,4 +215,20 @@ pub(crate) fn not_allowed(reason: GatewayRefusal, why: &str) -> Status {
 
 fn malformed(error: impl Into<Status>) -> Status {
     Refused::new(GatewayRefusal::Request).mark(error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A larger future shares the allocator's size class with h2's read buffer of 8 KiB. Each new connection would then
+    /// get a buffer whose pages are both resident, although it uses only the first.
+    #[test]
+    fn the_future_of_a_call_is_smaller_than_a_read_buffer() {
+        fn size_of_future<F>(_: fn(Arc<Call>, Bytes) -> F) -> usize {
+            size_of::<F>()
+        }
+        let size = size_of_future(Call::relay);
+        assert!(size <= 7 * 1024, "the future has {size} bytes; box its largest branch");
+    }
 }

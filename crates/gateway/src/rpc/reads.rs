@@ -14,27 +14,30 @@ use kindred_wire::token::unverified_ids;
 use super::methods::Query;
 use super::redact::Redact as _;
 use super::{Call, CallResult, decode, encode, malformed, map_replies, redacted};
-use crate::auth::session::{self, Caller};
+use crate::auth::session::{Caller, Credentials};
 
 impl Call {
     pub(super) async fn read(&self, query: Query, message: Bytes) -> CallResult {
-        let caller = session::authenticate(self).await?;
+        let credentials = Credentials::of(self)?;
         match query {
             Query::GetAccount => {
+                let caller = credentials.authenticate().await?;
                 caller.require_live_in(&decode::<GetAccountRequest>(&message)?.account)?;
                 self.forward(message).await.map(redacted::<GetAccountReply>)
             }
             Query::ListSessions => {
+                let caller = credentials.authenticate().await?;
                 caller.require_live_in(&decode::<pb::ListSessionsRequest>(&message)?.account)?;
                 self.forward(message).await
             }
             Query::Reconcile => {
+                let caller = credentials.authenticate().await?;
                 caller.require_live_in(&decode::<pb::ReconcileRequest>(&message)?.account)?;
                 self.forward(message).await.map(redacted::<pb::ReconcileReply>)
             }
-            Query::WatchAccount => self.watch_account(caller, decode(&message)?).await,
-            Query::Validate => self.validate(&caller, message).await,
-            Query::WhySignedOut => self.why_signed_out(&caller, message).await,
+            Query::WatchAccount => self.watch_account(credentials, decode(&message)?).await,
+            Query::Validate => self.validate(&credentials.authenticate().await?, message).await,
+            Query::WhySignedOut => self.why_signed_out(&credentials.authenticate().await?, message).await,
         }
     }
 

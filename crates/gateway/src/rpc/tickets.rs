@@ -8,6 +8,7 @@ use kindred_wire::pb::pairing::v1::watch_ticket_reply::Event;
 use kindred_wire::pb::pairing::v1::{OpenTicketReply, WatchTicketReply};
 
 use super::methods::{self, LIST_SESSIONS};
+use super::writes::require_proof;
 use super::{Call, CallResult, decode, map_replies};
 
 /// A larger request gets a stream of its own, because a message that a node cannot take would end a shared one.
@@ -15,7 +16,8 @@ const MULTIPLEXED_BYTES_MAX: usize = 4_096;
 
 impl Call {
     pub(super) async fn open_ticket(&self, message: Bytes) -> CallResult {
-        let response = self.signed(message).await?;
+        let device = require_proof(&message)?.device_key;
+        let response = self.forward_in_turn(&device, message).await?;
         let Some(link) = self.state.config.link_url.clone() else { return Ok(response) };
         Ok(map_replies(response, move |reply: &mut OpenTicketReply| link.wrap(&mut reply.qr_payload)))
     }

@@ -6,11 +6,13 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use kindred_wire::pb::edge::v1::multiplex_request::Action;
+use kindred_wire::reason::Reason;
+use kindred_wire::status::{Failure, WHY};
 use tonic::{Response, Status};
 
 use super::{Call, CallResult};
+use crate::cluster::Replies;
 use crate::cluster::buffer::Events;
-use crate::cluster::{Replies, unavailable};
 use crate::quota::Holder;
 use crate::request::Rejection;
 
@@ -19,10 +21,17 @@ use crate::request::Rejection;
 pub(super) const STREAM_MS_HEADER: &str = "kindred-stream-ms";
 const STREAM_MS_MIN: u32 = 1_000;
 
+/// Tells the SDKs that nothing has failed, so they reconnect at once and report no outage.
+fn planned_closing() -> Status {
+    let why = "the gateway is closing this connection; keep the credentials and try again";
+    Failure::new(Reason::ShardUnavailable).with(WHY, why).with("reconnect", "now").into()
+}
+
 impl Call {
     /// Opens a watch whose events the client gets unchanged. `multiplexed` is the same request for a shared stream.
     pub(super) async fn relay_stream(&self, message: bytes::Bytes, multiplexed: Option<Action>) -> CallResult {
         let unchanged = |events: Events| -> BoxStream<'static, _> { events.map(|event| Ok(event?.reply)).boxed() };
+        let multiplexed = multiplexed.map(Into::into);
         let watch = async { self.state.cluster.watch(self.method, message, self.metadata()?, multiplexed).await };
         self.open_stream(Holder::address(self.client), async { Ok(watch.await?.map(unchanged)) }).await
     }
@@ -32,7 +41,7 @@ impl Call {
     pub(super) async fn open_stream(&self, holder: Holder, open: impl Future<Output = CallResult>) -> CallResult {
         let permit = self.state.quotas.streams.acquire(Some(holder));
         let permit = permit.map_err(|exceeded| Rejection::Concurrency(exceeded).into_status())?;
-        let response: Response<Replies> = open.await?;
+        let response: Response<Replies> = Box::pin(open).await?;
         let mut closing = Box::pin(self.closing.clone().cancelled_owned());
         Ok(response.map(|replies| {
             let mut replies = Some(self.limited(replies));
@@ -44,7 +53,7 @@ impl Call {
                     return polled;
                 }
                 replies = None;
-                Poll::Ready(Some(Err(unavailable("the gateway is closing this connection"))))
+                Poll::Ready(Some(Err(planned_closing())))
             });
             replies.boxed()
         }))

@@ -1,5 +1,7 @@
 //! Access rules for the calls that carry a device proof, and for the nonces that they sign.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use kindred_core::id::SessionId;
@@ -15,7 +17,7 @@ use super::{Call, CallResult, decode, encode, map_replies, not_allowed, redacted
 use crate::auth::owner::{Owner, Purpose};
 use crate::auth::{Credential, session};
 use crate::health::User;
-use crate::nonce_cache::Position;
+use crate::nonce_cache::{Lookup, Position};
 
 /// The part that all signed requests share.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -25,7 +27,7 @@ struct SignedRequest {
 }
 
 /// Returns the request's proof. Without one, a node that takes the gateway for an operator would act on any account.
-fn require_proof(message: &Bytes) -> Result<DeviceProof, Status> {
+pub(super) fn require_proof(message: &Bytes) -> Result<DeviceProof, Status> {
     let request = SignedRequest::decode(message.clone()).map_err(|error| Status::internal(error.to_string()))?;
     request.proof.ok_or_else(|| {
         not_allowed(GatewayRefusal::Request, "the request has no device proof; sign it with the device's key")
@@ -48,19 +50,29 @@ impl Call {
         Ok(response)
     }
 
-    pub(super) async fn get_nonce(&self, message: Bytes) -> CallResult {
+    pub(super) async fn get_nonce(self: &Arc<Self>, message: Bytes) -> CallResult {
         let mut request: GetNonceRequest = decode(&message)?;
         if request.home_region.is_empty() {
             request.home_region.clone_from(&self.state.config.home_region);
         }
         let Some(position) = Position::of(&request) else { return self.forward(encode(&request)).await };
-        let state = self.state.clone();
         let now_ms = self.state.env.clock.monotonic_ms();
-        if let Some(reply) = state.nonces.get(&position, now_ms) {
-            return Ok(Response::new(stream::iter([Ok(encode(&reply))]).boxed()));
-        }
-        let response = self.forward(encode(&request)).await?;
-        Ok(map_replies(response, move |reply: &mut GetNonceReply| state.nonces.put(&position, reply, now_ms)))
+        let is_overloaded = self.state.waiting_room.is_limited();
+        let answer = |reply: GetNonceReply| Response::new(stream::iter([Ok(encode(&reply))]).boxed());
+        let stale = match self.state.nonces.get(&position, is_overloaded, now_ms) {
+            Lookup::Hit(reply) => return Ok(answer(reply)),
+            Lookup::Stale(reply) => Some(reply),
+            Lookup::Miss => None,
+        };
+        let call = self.clone();
+        let fetch = async move {
+            let response = call.forward(encode(&request)).await?;
+            Ok(map_replies(response, move |reply: &mut GetNonceReply| call.state.nonces.put(&position, reply, now_ms)))
+        };
+        let Some(reply) = stale.filter(|_| is_overloaded) else { return fetch.await };
+        // The device would give up before an overloaded node answers.
+        tokio::spawn(async move { fetch.await.ok()?.into_inner().next().await });
+        Ok(answer(reply))
     }
 
     pub(super) async fn register(&self, message: Bytes) -> CallResult {
@@ -102,7 +114,9 @@ impl Call {
         let request: UnlinkRequest = decode(&message)?;
         if request.token.is_empty() {
             require_proof(&message)?;
-        } else if self.state.dpop.is_required() && session::authenticate(self).await?.token != request.token {
+        } else if self.state.dpop.is_required()
+            && session::Credentials::of(self)?.authenticate().await?.token != request.token
+        {
             // The node would end the session for any holder of the token.
             return Err(Credential::Dpop.invalid("the DPoP proof must be for the token that is to be revoked"));
         }

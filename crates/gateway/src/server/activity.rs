@@ -40,6 +40,8 @@ struct Progress {
     write_deadline: Option<Instant>,
     /// HTTP/2 also sends bytes that start no request.
     is_http2: bool,
+    /// When an account watch last passed an event to the connection.
+    last_event: Option<Instant>,
     /// When the timer of [`Activity::ending`] fires, and the task that runs it.
     timer: Option<(Instant, Waker)>,
 }
@@ -67,6 +69,7 @@ impl Activity {
             headers_deadline: None,
             write_deadline: None,
             is_http2: false,
+            last_event: None,
             timer: None,
         };
         Arc::new(Self { timeouts, progress: Mutex::new(progress) })
@@ -113,6 +116,10 @@ impl Activity {
         .await
     }
 
+    pub(super) fn has_event_within(&self, time: Duration) -> bool {
+        self.progress.lock().last_event.is_some_and(|sent| sent.elapsed() < time)
+    }
+
     fn record_input(&self, bytes: &[u8]) {
         let mut progress = self.progress.lock();
         progress.is_http2 |= progress.requests == 0 && bytes.starts_with(b"PRI * HTTP/2");
@@ -127,6 +134,12 @@ impl Activity {
         progress.write_deadline =
             result.is_pending().then(|| deadline.unwrap_or_else(|| Instant::now() + self.timeouts.write));
         result
+    }
+}
+
+impl RequestInProgress {
+    pub(super) fn record_event(&self) {
+        self.0.progress.lock().last_event = Some(Instant::now());
     }
 }
 

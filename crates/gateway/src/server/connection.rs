@@ -2,28 +2,33 @@
 
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use axum::body::Body;
-use http::{HeaderMap, Version};
+use axum::response::Response;
+use http::header::DATE;
+use http::{HeaderMap, Request, Version};
+use http_body::Body as _;
+use http_body_util::BodyExt as _;
 use kindred_core::env::Env;
 use kindred_health::steps::{GatewayRefusal, Step};
 use kindred_http::{Connection, Ending, Handler};
 use kindred_wire::net::Stream;
-use rustls::server::Acceptor;
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
-use tokio_rustls::LazyConfigAcceptor;
 use tokio_util::sync::CancellationToken;
 
-use super::activity::{Activity, Timeouts, TrackedStream};
+use super::activity::{Activity, RequestInProgress, Timeouts, TrackedStream};
 use super::handshakes::Handshakes;
+use super::tls_stream::TlsStream;
 use crate::State;
 use crate::health::Refused;
-use crate::quota::Permit;
+use crate::quota::{Lane, Permit};
 use crate::request::client::Peer;
 use crate::request::{self, HEADER_BYTES_MAX, keep_until_sent};
+use crate::rpc::methods;
 
 const STREAMS_PER_CONNECTION_MAX: u32 = 128;
 /// A ping and its reply cost more than a watch's heartbeat, whose missing TCP acknowledgement also shows that a client
@@ -33,12 +38,14 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bounds what the other timeouts cannot see, such as an HTTP/2 client that answers pings but never reads a response.
-const AGE_MAX: Duration = Duration::from_secs(60 * 60);
-/// A connection closes up to this much earlier, so that devices that connected together do not return together.
-const AGE_JITTER: Duration = Duration::from_secs(20 * 60);
+/// A connection gets another lease only if an account watch on it has sent an event within [`EVENT_AGE_MAX`].
+const LEASE: Duration = Duration::from_secs(60 * 60);
+/// Several heartbeats. hyper takes no event while the client's flow-control window is closed.
+const EVENT_AGE_MAX: Duration = Duration::from_secs(120);
 /// A draining gateway spreads its closings over this much time per device, so that the other replicas keep up.
-const DRAIN_PER_DEVICE: Duration = Duration::from_micros(200);
-const DRAIN_MAX: Duration = Duration::from_secs(10);
+const DRAIN_PER_DEVICE: Duration = Duration::from_micros(500);
+/// Time for the last responses to leave before the process exits.
+const FLUSH_TIME: Duration = Duration::from_secs(1);
 /// Time that requests in progress get once the connection is closing.
 const GRACE: Duration = Duration::from_secs(10);
 
@@ -49,6 +56,8 @@ pub(super) struct Server {
     handshakes: Arc<Handshakes>,
     draining: CancellationToken,
     drain_time: OnceLock<Duration>,
+    /// Each request holds a receiver until its response starts.
+    unanswered: watch::Sender<()>,
 }
 
 /// What decides the end of one connection.
@@ -68,15 +77,27 @@ impl Server {
             handshakes: Handshakes::new(Handle::current().metrics().num_workers()),
             draining: CancellationToken::new(),
             drain_time: OnceLock::new(),
+            unanswered: watch::Sender::new(()),
         })
     }
 
-    /// Asks every connection to end.
-    pub(super) fn drain(&self) {
+    /// Asks every connection to end, and completes when the remaining ones may be cut. It does not wait for clients to
+    /// confirm, because one sleeping laptop would then delay the start of the next process.
+    pub(super) async fn drain(&self) {
         let quotas = &self.state.quotas;
         let devices = u32::try_from(quotas.connections.total().max(quotas.streams.total())).unwrap_or(u32::MAX);
-        self.drain_time.get_or_init(|| (DRAIN_PER_DEVICE * devices).min(DRAIN_MAX));
+        let drain_time = (DRAIN_PER_DEVICE * devices).min(self.state.config.limits.drain_time_max);
+        self.drain_time.get_or_init(|| drain_time);
         self.draining.cancel();
+        sleep(drain_time).await;
+        let answered = async {
+            // The second round is for the requests that have crossed the GOAWAY frame.
+            for _ in 0..2 {
+                self.unanswered.closed().await;
+                sleep(FLUSH_TIME).await;
+            }
+        };
+        let _ = timeout(GRACE, answered).await;
     }
 
     /// Serves the connection until it ends. This future lives as long, so whatever is large and brief is boxed.
@@ -87,7 +108,7 @@ impl Server {
         let secured = Box::pin(draining.run_until_cancelled(timeout(read, self.secure(tcp, peer)))).await;
         let Some(Ok(Some((stream, is_http2)))) = secured else { return };
         // A proxy opens connections in advance, and fails a request that crosses the closing of an idle connection.
-        let (first_request, idle) = if peer.is_trusted { (AGE_MAX, AGE_MAX) } else { (read, IDLE_TIMEOUT) };
+        let (first_request, idle) = if peer.is_trusted { (LEASE, LEASE) } else { (read, IDLE_TIMEOUT) };
         let activity = Activity::new(Timeouts { first_request, idle, headers: read, write: WRITE_TIMEOUT });
         let io = Box::new(TrackedStream::new(stream, activity.clone()));
         let closing = CancellationToken::new();
@@ -96,29 +117,66 @@ impl Server {
         let requests_closing = closing.clone();
         let handler = Handler::new(move |incoming| {
             let in_progress = tracked.begin_request(incoming.version() == Version::HTTP_2);
-            let state = server.state.clone();
-            let routes = server.routes.clone();
+            let server = server.clone();
             let closing = requests_closing.clone();
-            async move {
-                let mut response = request::respond(state, routes, incoming.map(Body::new), peer, closing).await;
-                if !peer.is_trusted {
-                    never_index(response.headers_mut());
-                }
-                Ok(keep_until_sent(response, in_progress))
-            }
+            async move { Ok(server.respond(incoming.map(Body::new), peer, closing, in_progress).await) }
         });
         let supervision = Supervision { draining, closing, activity, peer };
         let ending = pin!(self.ending(&supervision));
-        let _ = connection(io, handler, is_http2).serve(ending, GRACE).await;
+        let grace = if peer.is_trusted { GRACE + self.state.config.limits.drain_time_max } else { GRACE };
+        let _ = connection(io, handler, is_http2).serve(ending, grace).await;
     }
 
-    /// Completes when the connection must end.
+    async fn respond(
+        &self,
+        request: Request<Body>,
+        peer: Peer,
+        closing: CancellationToken,
+        in_progress: RequestInProgress,
+    ) -> Response {
+        let state = &self.state;
+        let _unanswered = self.unanswered.subscribe();
+        let lane = methods::find(request.uri().path(), &[]).map(methods::Method::lane);
+        let is_user_waiting = lane.is_some_and(|lane| !lane.is_paced() && !matches!(lane, Lane::Renewal));
+        let _user = is_user_waiting.then(|| state.quotas.reconnects.give_way());
+        let mut response = request::respond(state.clone(), self.routes.clone(), request, peer, closing).await;
+        if !peer.is_trusted {
+            never_index(response.headers_mut(), &state.env);
+        }
+        let is_accepted =
+            response.status().is_success() && !response.headers().contains_key(tonic::Status::GRPC_STATUS);
+        if is_accepted && matches!(lane, Some(Lane::AccountWatch)) && !response.body().is_end_stream() {
+            response.map(|events| {
+                Body::new(events.map_frame(move |event| {
+                    in_progress.record_event();
+                    event
+                }))
+            })
+        } else {
+            keep_until_sent(response, in_progress)
+        }
+    }
+
+    /// Completes when the connection must take no more requests.
     async fn ending(&self, Supervision { draining, closing, activity, peer }: &Supervision) -> Ending {
-        let expires_at = Instant::now() + (AGE_MAX - jitter(&self.state.env, AGE_JITTER));
         let ending = tokio::select! {
             biased;
-            () = self.wait_for_drain(draining) => Ending::Expired,
-            ending = activity.ending(expires_at) => ending,
+            () = draining.cancelled() => None,
+            ending = self.expiry(activity) => Some(ending),
+        };
+        let Some(ending) = ending else {
+            let delay = jitter(&self.state.env, self.drain_time.get().copied().unwrap_or_default());
+            let closing = closing.clone();
+            let end_streams = async move {
+                sleep(delay).await;
+                closing.cancel();
+            };
+            match peer.is_trusted {
+                // A proxy gets GOAWAY at once. It would otherwise bring the devices back on its other connections.
+                true => drop(tokio::spawn(end_streams)),
+                false => end_streams.await,
+            }
+            return Ending::Expired;
         };
         match ending {
             Ending::Closed => {}
@@ -128,9 +186,18 @@ impl Server {
         ending
     }
 
-    async fn wait_for_drain(&self, draining: &CancellationToken) {
-        draining.cancelled().await;
-        sleep(jitter(&self.state.env, self.drain_time.get().copied().unwrap_or_default())).await;
+    /// Completes when a timeout passes, or the last lease ends.
+    async fn expiry(&self, activity: &Activity) -> Ending {
+        // Devices that connected together must not return together.
+        let shortened = |time: Duration| time - jitter(&self.state.env, time / 3);
+        let too_old_at = Instant::now() + shortened(self.state.config.limits.connection_age_max);
+        loop {
+            let lease_ends = too_old_at.min(Instant::now() + shortened(LEASE));
+            let ending = activity.ending(lease_ends).await;
+            if !(lease_ends..too_old_at).contains(&Instant::now()) || !activity.has_event_within(EVENT_AGE_MAX) {
+                return ending;
+            }
+        }
     }
 
     /// Also returns whether the handshake has chosen HTTP/2.
@@ -140,18 +207,22 @@ impl Server {
         #[cfg(target_os = "linux")]
         let _ = socket2::SockRef::from(&tcp).set_tcp_user_timeout(Some(WRITE_TIMEOUT));
         let Some(tls) = &self.state.tls else { return Some((Stream::new(tcp), false)) };
-        let hello = LazyConfigAcceptor::new(Acceptor::default(), tcp).await.ok()?;
-        // This step signs, and in TLS 1.3 agrees on the key. It waits for no input, so no client can hold a turn.
-        let accepting = self.handshakes.run(|| hello.into_stream(tls.config())).await;
-        let stream = accepting.await.inspect_err(|error| self.count_failed_handshake(peer, error)).ok()?;
-        let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
+        let mut stream = TlsStream::new(tcp, tls.config()).ok()?;
+        let handshake = stream.handshake(&self.handshakes).await;
+        handshake.inspect_err(|error| self.count_failed_handshake(peer, error, stream.has_accepted_hello())).ok()?;
+        let is_http2 = stream.is_http2();
         Some((Stream::new(stream), is_http2))
     }
 
     /// A client that refuses the certificate sends an alert. Other failures are mostly those of scanners and of lost
-    /// connections, so they are only in the totals.
-    fn count_failed_handshake(&self, peer: Peer, error: &std::io::Error) {
+    /// connections, so they are only in the totals. A peer that sends no hello, such as a TCP probe, is not counted.
+    fn count_failed_handshake(&self, peer: Peer, error: &std::io::Error, has_accepted_hello: bool) {
         let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
+        let is_incompatible =
+            matches!(cause, Some(rustls::Error::PeerIncompatible(_) | rustls::Error::NoApplicationProtocol));
+        if !has_accepted_hello && !is_incompatible {
+            return;
+        }
         let step = matches!(cause, Some(rustls::Error::AlertReceived(_))).then_some(Step::Open);
         let refused = Refused::of_value(GatewayRefusal::Tls, &error.to_string());
         self.state.counts.connection_refusal(peer.address, step, &refused);
@@ -177,7 +248,11 @@ fn connection(io: Box<TrackedStream>, handler: Handler, is_http2: bool) -> Conne
 }
 
 /// Keeps response headers out of HPACK's dynamic table, which grows to several KiB and saves a device few bytes.
-fn never_index(headers: &mut HeaderMap) {
+fn never_index(headers: &mut HeaderMap, env: &Env) {
+    // hyper would add a date that is indexed.
+    if let Ok(date) = httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_millis(env.clock.wall_ms())).parse() {
+        headers.insert(DATE, date);
+    }
     headers.values_mut().for_each(|value| value.set_sensitive(true));
 }
 
@@ -198,19 +273,28 @@ mod tests {
         Server::new(gateway.0, axum::Router::new())
     }
 
-    /// Checks that 200 silent connections are shut down all over `range`, on the paused clock.
-    async fn check_closings(server: &Server, range: std::ops::RangeInclusive<Duration>) {
+    /// Checks that the streams of 200 connections end all over `range`, on the paused clock. Each has a watch that
+    /// sends an event in each of its first `minutes`.
+    async fn check_closings(server: &Server, is_proxy: bool, minutes: u32, range: std::ops::RangeInclusive<Duration>) {
         let opened = Instant::now();
-        let never = 2 * AGE_MAX;
         let closing_age = async |_| {
             let supervision = Supervision {
                 draining: server.draining.child_token(),
                 closing: CancellationToken::new(),
-                activity: Activity::new(Timeouts { first_request: never, idle: never, headers: never, write: never }),
-                peer: Peer::new([192, 0, 2, 1].into(), &[]),
+                activity: Activity::new(Timeouts { first_request: LEASE, idle: LEASE, headers: LEASE, write: LEASE }),
+                peer: Peer { is_trusted: is_proxy, ..Peer::new([192, 0, 2, 1].into(), &[]) },
             };
-            assert_eq!(server.ending(&supervision).await, Ending::Expired);
-            assert!(supervision.closing.is_cancelled());
+            let watch = supervision.activity.begin_request(true);
+            let events = supervision.closing.run_until_cancelled(async {
+                for _ in 0..minutes {
+                    watch.record_event();
+                    sleep(Duration::from_secs(60)).await;
+                }
+            });
+            assert_eq!(tokio::join!(server.ending(&supervision), events).0, Ending::Expired);
+            let goaway_age = opened.elapsed();
+            supervision.closing.cancelled().await;
+            assert_eq!(goaway_age, if is_proxy { Duration::ZERO } else { opened.elapsed() });
             opened.elapsed()
         };
         let ages = join_all((0..200).map(|number: u32| closing_age(number))).await;
@@ -222,17 +306,34 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn connections_that_open_together_expire_apart() {
-        check_closings(&server(), AGE_MAX - AGE_JITTER..=AGE_MAX).await;
+        check_closings(&server(), false, 0, LEASE * 2 / 3..=LEASE).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_watch_that_keeps_sending_makes_a_connection_last_for_hours() {
+        check_closings(&server(), false, u32::MAX, 8 * LEASE..=12 * LEASE).await;
+        check_closings(&server(), false, 30, LEASE * 2 / 3..=LEASE).await;
     }
 
     #[tokio::test(start_paused = true)]
     async fn draining_spreads_the_closings_by_the_number_of_devices() {
-        for (devices, seconds) in [(0, 0), (10_000, 2), (60_000, 10)] {
+        for (devices, seconds) in [(0, 0), (10_000, 5), (60_000, 10)] {
             let server = server();
             let _streams: Vec<_> = (0..devices).map(|_| server.state.quotas.streams.acquire(None).unwrap()).collect();
-            server.drain();
-            check_closings(&server, Duration::ZERO..=Duration::from_secs(seconds)).await;
+            let closings =
+                |is_proxy| check_closings(&server, is_proxy, 0, Duration::ZERO..=Duration::from_secs(seconds));
+            tokio::join!(server.drain(), closings(false), closings(true));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn draining_waits_only_for_unanswered_requests_and_not_for_ever() {
+        let server = server();
+        assert!(timeout(GRACE / 2, server.drain()).await.is_ok());
+        let _request = server.unanswered.subscribe();
+        let began = Instant::now();
+        server.drain().await;
+        assert_eq!(began.elapsed(), GRACE);
     }
 
     #[cfg(target_os = "linux")]

@@ -4,6 +4,7 @@ pub(crate) mod activity;
 mod connection;
 mod handshakes;
 pub(crate) mod tls;
+mod tls_stream;
 
 use std::io;
 use std::net::SocketAddr;
@@ -17,6 +18,10 @@ use self::connection::Server;
 use crate::quota::Holder;
 use crate::request::client::Peer;
 use crate::{State, metrics};
+
+/// Connections that may wait to be accepted, unless the system's limit is lower. The usual 128 overflow in a wave of
+/// reconnections, and a client repeats a dropped SYN only after a second or more.
+const BACKLOG: i32 = 4_096;
 
 /// Logs the first of each series of failed accepts.
 struct LoggingListener {
@@ -43,6 +48,7 @@ pub(crate) async fn run(
     routes: axum::Router,
     shutdown: impl Future<Output = ()>,
 ) {
+    let _ = socket2::SockRef::from(&listener).listen(BACKLOG);
     let listener = LoggingListener { listener, is_failing: false };
     let server = Server::new(state.clone(), routes);
     let mut connections = accept_until(listener, None, shutdown, |_, (stream, address), connections| {
@@ -56,6 +62,8 @@ pub(crate) async fn run(
         }
     })
     .await;
-    server.drain();
-    while connections.join_next().await.is_some() {}
+    tokio::select! {
+        () = server.drain() => {}
+        () = async { while connections.join_next().await.is_some() {} } => {}
+    }
 }

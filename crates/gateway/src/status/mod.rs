@@ -1,5 +1,6 @@
 //! The reply to GetSummary without gRPC: as JSON at `/status`, and as a page for users.
 
+pub(crate) mod cache;
 pub(crate) mod page;
 
 use std::net::IpAddr;
@@ -62,18 +63,20 @@ pub(crate) async fn respond(state: &State, request: &Parts, client: IpAddr) -> R
         return Redirect::temporary(&format!("..{PAGE_PATH}")).into_response();
     }
     if request.uri.path() == PAGE_PATH {
-        return state.status_page.respond(&state.env, Summary::fetch(&state.cluster, client)).await;
+        return state.status_page.respond(&state.env, Summary::fetch(state, client)).await;
     }
-    let summary = Summary::fetch(&state.cluster, client).await;
+    let summary = Summary::fetch(state, client).await;
     let code = if summary.answer == Answer::Given { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let body = format!("{}\n", summary.to_json());
     (code, [(CONTENT_TYPE, "application/json"), (CACHE_CONTROL, "no-store")], body).into_response()
 }
 
 impl Summary {
-    async fn fetch(cluster: &Cluster, client: IpAddr) -> Self {
-        let result = timeout(TIMEOUT, get_summary(cluster, client)).await;
-        let result = result.unwrap_or_else(|_| Err(unavailable("no node replied in time")));
+    async fn fetch(state: &State, client: IpAddr) -> Self {
+        let result = match state.waiting_room.is_limited() {
+            true => state.summary.get(state, client).await,
+            false => get_summary(&state.cluster, client).await,
+        };
         let reason = result.as_ref().err().and_then(Reason::of);
         let outcome = reason.map_or("OK", Reason::name);
         metrics::counter!(crate::metrics::CALLS, "method" => GET_SUMMARY.name(), "outcome" => outcome).increment(1);
@@ -110,7 +113,8 @@ impl Summary {
 }
 
 async fn get_summary(cluster: &Cluster, client: IpAddr) -> Result<GetSummaryReply, Status> {
-    let mut replies = cluster.call(&GET_SUMMARY, Bytes::new(), client_metadata(client)).await?.into_inner();
+    let result = timeout(TIMEOUT, cluster.call(&GET_SUMMARY, Bytes::new(), client_metadata(client))).await;
+    let mut replies = result.map_err(|_| unavailable("no node replied in time"))??.into_inner();
     decode_reply(replies.next().await.unwrap_or_else(|| Err(unavailable("the node sent no reply")))?)
 }
 

@@ -52,6 +52,8 @@ const DOMINANT_SHARE: f64 = 1.0 / 3.0;
 /// A snapshot and its models, which are fitted on first use.
 pub struct Analysis {
     pub snapshot: Snapshot,
+    /// See [`crate::history::History::hourly_renewals`]. 0 if unknown.
+    pub(crate) hourly_renewals: u64,
     pub(crate) names: Names,
     /// The key of each of the snapshot's groups, of its baseline's groups and of its baseline's label totals.
     keys: [Vec<Group>; 3],
@@ -107,7 +109,13 @@ impl Analysis {
             Measure::of_step(*step, now, past)
         });
         let models = measures.map(|measure| (measure, OnceLock::new())).collect();
-        Self { snapshot, names, keys, models }
+        Self { snapshot, hourly_renewals: 0, names, keys, models }
+    }
+
+    /// Adds the renewals that all nodes have counted in the last hour.
+    #[must_use]
+    pub fn with_hourly_renewals(self, hourly_renewals: u64) -> Self {
+        Self { hourly_renewals, ..self }
     }
 
     /// The models of the selected measures, without the failures of the busiest address.
@@ -199,7 +207,7 @@ impl Analysis {
         if is_server_error(reason) && suspects.iter().any(|suspect| explains(&suspect.group)) {
             suspects.retain(|suspect| is_leaderless(&suspect.group));
         }
-        let is_by_gateway = GatewayRefusal::from_name(reason).is_some();
+        let is_by_gateway = GatewayRefusal::from_name(reason).is_some_and(|it| it != GatewayRefusal::NoCredit);
         for suspect in suspects.iter_mut().filter(|suspect| suspect.group.rank() == 1) {
             let (dimension, _) = self.names.label(&suspect.group);
             if is_leaderless(&suspect.group) || (is_by_gateway && dimension.ends_with(labels::GATEWAY)) {

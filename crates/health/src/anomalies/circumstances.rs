@@ -37,7 +37,7 @@ impl Circumstances {
     pub(super) fn new(finding: &Finding, snapshot: &Snapshot) -> Self {
         let reason = finding.anomaly.reason.as_str();
         let is_of_nodes = (is_server_error(reason) && reason != "RATE_LIMITED")
-            || reason == GatewayRefusal::NoNode.name()
+            || [GatewayRefusal::NoNode.name(), GatewayRefusal::NoCredit.name()].contains(&reason)
             || ([SLOW, REPORTED].contains(&reason) && !finding.anomaly.is_named());
         let starts = snapshot.markers.iter().filter(|marker| marker.node().is_some() && !marker.is_pause());
         Self {

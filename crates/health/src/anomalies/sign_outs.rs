@@ -35,9 +35,19 @@ pub(crate) fn find(window: &Analysis, shorter: &[&Analysis]) -> Vec<Finding> {
 }
 
 /// Follows the number of sessions that are in use, and so the daily cycle.
-fn activity(segments: &[Segment], sessions: &[SessionCount]) -> f64 {
-    let renewals = sessions.iter().filter(|count| count.event == SessionEvent::Renewed).map(|count| count.count);
-    sum(segments.iter().map(|segment| segment.linked).chain(renewals)) as f64
+fn activity(window: &Analysis) -> f64 {
+    let snapshot = &window.snapshot;
+    // The window may lie between two waves of renewals.
+    let at_mean_rate = window.hourly_renewals as f64 * f64::from(snapshot.window_seconds) / 3_600.0;
+    links(&snapshot.segments) + renewals(&snapshot.sessions).max(at_mean_rate)
+}
+
+fn links(segments: &[Segment]) -> f64 {
+    sum(segments.iter().map(|segment| segment.linked)) as f64
+}
+
+fn renewals(sessions: &[SessionCount]) -> f64 {
+    sum(sessions.iter().filter(|count| count.event == SessionEvent::Renewed).map(|count| count.count)) as f64
 }
 
 fn sign_outs<'a>(groups: &'a [UserGroup], reason: &'a str) -> impl Iterator<Item = (&'a Labels, &'a Loss)> + Clone {
@@ -52,10 +62,12 @@ fn wave(window: &Analysis, shorter: &[&Analysis], reason: &str) -> Option<Findin
     let mut weights = window.weights(now.clone().map(|(_, loss)| loss));
     // Without links there is no telling a shared proxy from a single user. Sign-outs at least need a session.
     weights.set_aside.take_if(|_| window.links() == 0);
-    let active = activity(&snapshot.segments, &snapshot.sessions);
-    let was_active = activity(&past.segments, &past.sessions);
+    let active = activity(window);
+    let was_active = links(&past.segments) + renewals(&past.sessions);
+    // A baseline that spans a change of the renewal interval has no renewals.
+    let growth = if renewals(&past.sessions) > 0.0 { active } else { links(&snapshot.segments) } / was_active.max(1.0);
     let has_past = past.seconds >= PAST_SECONDS_MIN && !past.groups.is_empty();
-    let scale = (f64::from(snapshot.window_seconds) / past.seconds.max(1) as f64).max(active / was_active.max(1.0));
+    let scale = (f64::from(snapshot.window_seconds) / past.seconds.max(1) as f64).max(growth);
     let usual = |loss: &Loss| if has_past { scale * loss.users() as f64 } else { 0.0 };
     let count: f64 = now.clone().map(|(_, loss)| weights.split(loss).0).sum();
     let expected: f64 = sign_outs(&past.groups, reason).map(|(_, loss)| usual(loss)).sum();
@@ -64,8 +76,9 @@ fn wave(window: &Analysis, shorter: &[&Analysis], reason: &str) -> Option<Findin
     let exceeds_past = count > highest && poisson_gain(count, highest) >= GAIN_MIN;
     let is_large = count >= UNFAMILIAR_SHARE * active.max(was_active) && snapshot.window_seconds >= 300;
     let is_high = (has_past && exceeds_past) || (!past.is_established() && is_large);
-    let has_ended = shorter.iter().map(|it| &it.snapshot).any(|recent| {
-        let scale = activity(&recent.segments, &recent.sessions) / active.max(1.0);
+    let has_ended = shorter.iter().any(|recent| {
+        let scale = activity(recent) / active.max(1.0);
+        let recent = &recent.snapshot;
         let now = sum(sign_outs(&recent.groups, reason).map(|(_, loss)| loss.users())) as f64;
         recent.window_seconds >= RECOVERY_SECONDS_MIN && has_subsided(now, scale * count, scale * expected.min(count))
     });

@@ -138,8 +138,9 @@ impl Conclusion {
 
     fn of_anomaly(anomaly: &Anomaly, report: &Report, doubt: &str) -> Self {
         let Anomaly { count, total, reason, .. } = anomaly;
-        // Only browsers have an origin, but it is not their fault that it is refused.
-        let dimension = if reason == GatewayRefusal::Origin.name() { labels::GATEWAY } else { &anomaly.dimension };
+        // Only browsers have an origin, but it is not their fault that it is refused. Nor is an overload.
+        let is_of_server = [GatewayRefusal::Origin, GatewayRefusal::NoCredit].iter().any(|it| reason == it.name());
+        let dimension = if is_of_server { labels::GATEWAY } else { &anomaly.dimension };
         let (cause, device) = cause_of(dimension);
         let is_of_browser = anomaly.labels.iter().any(|(it, _)| it.starts_with("browser")) && cause != Cause::Server;
         let is_outdated = ErrorKind::of(&report.error, &report.scope) == ErrorKind::Outdated;

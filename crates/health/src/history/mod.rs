@@ -7,6 +7,7 @@
 //! most [`HISTORY_BYTES_MAX`].
 
 mod baseline;
+mod renewals;
 #[cfg(test)]
 mod tests;
 
@@ -17,6 +18,7 @@ use std::sync::Arc;
 use kindred_wire::pb::status::v1 as pb;
 use prost::Message as _;
 
+pub use self::renewals::RenewalSchedule;
 use crate::limits::{
     HISTORY_BYTES_MAX, HISTORY_DETAILED_SECONDS, HISTORY_INTERVAL_SECONDS, HISTORY_KEPT_SECONDS, LONG_INTERVAL_SECONDS,
     RECORD_BYTES_MAX,

@@ -46,7 +46,7 @@ fn downsampling_keeps_every_count_for_eight_days() {
         assert_eq!((all.linked, charted, all.failed()), (2 * minutes, 2 * minutes, minutes));
         assert!(found.series.len() as u64 <= SERIES_MAX);
     }
-    let baseline = history.baseline("a", end_ms);
+    let baseline = history.baseline("a", end_ms, Default::default());
     assert_eq!((baseline.seconds, total(&baseline.segments).linked), (7 * 86_400, 2 * 7 * 288));
 }
 
@@ -115,8 +115,8 @@ fn a_damaged_record_is_refused_or_harmless() {
         let mut history = History::default();
         refused += u32::from(!history.insert(&bytes));
         history.compact("a", START_MS + DAY_MS);
-        history.baseline("a", START_MS + DAY_MS);
-        history.expected_renewals("a", START_MS + 2 * QUARTER_MS);
+        history.baseline("a", START_MS + DAY_MS, Default::default());
+        history.expected_renewals("a", START_MS + 2 * QUARTER_MS, Default::default());
         assert!(query(&[&history], START_MS..START_MS + DAY_MS, START_MS + DAY_MS).series.len() as u64 <= SERIES_MAX);
     }
     assert!(refused > 500, "{refused}");

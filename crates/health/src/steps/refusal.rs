@@ -72,6 +72,8 @@ refusals! {
         "Check the gateway's --trusted-proxy and its limits per address.";
     Busy "GATEWAY_BUSY": "a gateway is at its limits",
         "Add gateways, or raise their limits.";
+    NoCredit "GATEWAY_NO_CREDIT": "they wait in line because the nodes are overloaded",
+        "Look for a slow node in `kindred ctl status`, or add nodes and shards. More gateways do not help.";
     NoNode "GATEWAY_NO_NODE": "a gateway gets no answer from the nodes",
         "Check the network and the certificates between the gateway and the nodes.";
     Tls "GATEWAY_TLS": "their TLS handshakes with a gateway fail",

@@ -5,6 +5,7 @@
 mod generator;
 mod outages;
 mod records;
+mod renewals;
 mod site;
 mod week;
 mod world;

@@ -98,7 +98,7 @@ fn a_record_has_its_start_users_and_tickets_and_outlasts_a_pause() {
 fn a_fault_does_not_become_usual_and_ordinary_losses_do_not_revive_it() {
     let mut site = Site::new(0);
     site.run(600, LOST_APPROVALS);
-    assert!(site.history.baseline("a", site.now_ms).seconds <= 240);
+    assert!(site.history.baseline("a", site.now_ms, Default::default()).seconds <= 240);
     let mut states = Vec::new();
     for _ in 0..60 {
         site.run(10, |_| {});
@@ -273,7 +273,7 @@ fn a_history_without_steps_is_no_baseline_for_them() {
             &Snapshot { taken_at_ms, window_seconds: 900, segments: vec![segment.clone()], ..Snapshot::default() },
         );
     }
-    assert_eq!(site.history.baseline("a", site.now_ms).seconds, 60);
+    assert_eq!(site.history.baseline("a", site.now_ms, Default::default()).seconds, 60);
 }
 
 #[test]

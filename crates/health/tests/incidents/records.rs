@@ -141,7 +141,7 @@ fn the_baseline_lacks_the_time_before_a_fault_was_recorded() {
         );
     }
     site.run(400, |_| {});
-    let usual = totals(&site.history.baseline("a", site.now_ms).groups);
+    let usual = totals(&site.history.baseline("a", site.now_ms, Default::default()).groups);
     assert_eq!((usual[0].step, usual[0].lost()), (Step::Open, 0));
 }
 

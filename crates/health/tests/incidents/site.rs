@@ -161,7 +161,7 @@ impl Site {
     }
 
     pub fn windows(&self) -> [Analysis; 4] {
-        let baseline = self.history.baseline("a", self.now_ms);
+        let baseline = self.history.baseline("a", self.now_ms, Default::default());
         RECENT_WINDOWS.map(|seconds| {
             let counts = self.recorder.windows().snapshot(self.now_ms, seconds);
             Analysis::new(Snapshot { taken_at_ms: self.now_ms, baseline: baseline.clone(), ..counts })

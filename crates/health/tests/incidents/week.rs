@@ -117,11 +117,11 @@ impl Cluster {
         // The baseline changes ever more slowly as it grows.
         if minute.is_multiple_of((self.baseline.seconds / 600).max(1)) {
             self.history.compact(NODE, now_ms);
-            self.baseline = self.history.baseline(NODE, now_ms);
+            self.baseline = self.history.baseline(NODE, now_ms, Default::default());
         }
         // So do the expected renewals, which take long to compute.
         if minute.is_multiple_of(5) {
-            self.expected_renewals = self.history.expected_renewals(NODE, now_ms);
+            self.expected_renewals = self.history.expected_renewals(NODE, now_ms, Default::default());
         }
         self.baseline.expected_renewals.clone_from(&self.expected_renewals);
         let windows = [1, 5, 15].map(|minutes: u32| {

@@ -174,13 +174,23 @@ impl Companion {
     }
 
     async fn link(&mut self, requester: Requester, offer: Offer) -> anyhow::Result<()> {
+        for _ in 0..TICKETS_MAX {
+            match self.link_once(&requester, &offer).await {
+                Err(error) if error.is::<TicketLost>() => {}
+                result => return result,
+            }
+        }
+        Err(Exit::unavailable("not linked: the cluster keeps losing tickets; check `kindred ctl status`"))
+    }
+
+    async fn link_once(&mut self, requester: &Requester, offer: &Offer) -> anyhow::Result<()> {
         let env = kindred_client::env::real();
         let open = async {
             let request = request_id(&env);
-            match &offer {
-                Offer::Code(Some(account)) => self.client.open_code(&self.device, &requester, account, request).await,
-                Offer::Code(None) => self.client.open_code_without_account(&self.device, &requester, request).await,
-                Offer::Qr => self.client.open(&self.device, &requester, request).await,
+            match offer {
+                Offer::Code(Some(account)) => self.client.open_code(&self.device, requester, account, request).await,
+                Offer::Code(None) => self.client.open_code_without_account(&self.device, requester, request).await,
+                Offer::Qr => self.client.open(&self.device, requester, request).await,
             }
         };
         // A ticket whose code was never shown cannot be approved, so it may be left to expire.
@@ -188,11 +198,12 @@ impl Companion {
         let ticket = TicketId::from_slice(&opened.ticket)
             .ok_or_else(|| Exit::failed("open a ticket: the reply has no ticket id"))?;
         let mut watch = self.client.watch_ticket_as(&self.device, &ticket, request_id(&env)).after_open();
+        let expires_at = Instant::now() + Duration::from_millis(opened.ticket_ttl_ms);
         let number = MatchNumber::of(&self.device.key(), &ticket);
         let mut display = PairingDisplay::new(self.output, number, matches!(offer, Offer::Code(_)));
-        let ended = unless_interrupted(follow(&mut watch, &mut display)).await.transpose()?;
+        let ended = unless_interrupted(follow(&mut watch, &mut display, expires_at)).await.transpose();
         display.clear();
-        match ended {
+        match ended? {
             Some(Event::Linked(linked)) => self.finish_link(&linked).await,
             Some(Event::Refused(refusal)) => {
                 let Some((account, session)) = previous_link(&refusal) else {
@@ -210,6 +221,9 @@ impl Companion {
     async fn cancel(&mut self, ticket: &TicketId) -> anyhow::Result<()> {
         let request = request_id(&kindred_client::env::real());
         let reply = self.client.cancel(&self.device, ticket, request).await;
+        if reply.as_ref().is_err_and(|error| error.reason() == Some(Reason::TicketNotFound)) {
+            return Err(cancelled());
+        }
         match reply.rpc_context("cancel")?.outcome {
             Some(Outcome::Linked(linked)) => self.finish_link(&linked).await,
             Some(Outcome::Refused(refusal)) => Err(refusal_error("not linked", &refusal)),
@@ -256,7 +270,19 @@ impl Companion {
     }
 }
 
-async fn follow(watch: &mut TicketWatch, display: &mut PairingDisplay) -> anyhow::Result<Event> {
+/// Most tickets that one command opens.
+const TICKETS_MAX: usize = 5;
+
+#[derive(Debug)]
+struct TicketLost;
+
+impl std::fmt::Display for TicketLost {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("the ticket was lost with its shard's leader")
+    }
+}
+
+async fn follow(watch: &mut TicketWatch, display: &mut PairingDisplay, expires_at: Instant) -> anyhow::Result<Event> {
     loop {
         let next = watch.next();
         tokio::pin!(next);
@@ -267,8 +293,11 @@ async fn follow(watch: &mut TicketWatch, display: &mut PairingDisplay) -> anyhow
                 () = tokio::time::sleep(Duration::from_secs(1)), if display.screen.is_some() => display.tick(),
             }
         };
-        // A watch that was cut off for minutes finds that its ticket has been removed.
         if reply.as_ref().is_err_and(|error| error.reason() == Some(Reason::TicketNotFound)) {
+            if Instant::now() < expires_at {
+                return Err(anyhow::Error::msg(TicketLost));
+            }
+            // A watch that was cut off for minutes finds that its ticket has been removed.
             return Err(Exit::refused("not linked: TICKET_NOT_FOUND: the ticket has expired; run the command again"));
         }
         let reply = reply.rpc_context("watch the ticket")?;

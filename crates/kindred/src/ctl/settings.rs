@@ -3,7 +3,7 @@
 use kindred_cli::connect::RpcContext as _;
 use kindred_cli::output::{self, Output, table};
 use kindred_client::Client;
-use kindred_core::cluster::settings::CHANGEABLE;
+use kindred_core::cluster::settings::SETTABLE;
 use serde_json::json;
 
 use super::nodes::ClusterStatus;
@@ -12,12 +12,15 @@ use super::nodes::ClusterStatus;
 pub(super) enum Command {
     /// List the shared settings and the nodes that differ.
     List,
-    /// Change the value that nodes must have when they start. Then restart them with it, one at a time.
+    /// Change a shared setting.
+    ///
+    /// tokens.renewal_interval applies to each device from its next renewal, and pairing.unscanned_tickets (memory or
+    /// log) to new tickets. After changing another setting, restart the nodes with the new value, one at a time.
     Set {
-        /// Configuration key.
-        #[arg(value_parser = CHANGEABLE)]
+        /// Name of the setting.
+        #[arg(value_parser = SETTABLE)]
         key: String,
-        /// New value. An empty one unsets tokens.issuer.
+        /// New value. An empty one unsets tokens.issuer. The renewal interval is from 1m to 1h.
         value: String,
     },
 }

@@ -124,9 +124,9 @@ struct LimitFlags {
     /// Most open streams. Each connected device holds one [default: --max-requests if it is set, or else 262144]
     #[arg(long, value_name = "COUNT", env = "KINDRED_GATEWAY_MAX_STREAMS", value_parser = up_to::<usize>(1_000_000))]
     max_streams: Option<usize>,
-    /// Most account watches that start in one batch. A batch starts every 10 ms or sooner.
+    /// Most account watches that start in one batch.
     ///
-    /// With a higher value, devices reconnect faster after a restart, but delay other calls more.
+    /// The gateway finds the size that it and the nodes can take, so this limit rarely matters.
     #[arg(long, value_name = "COUNT", env = "KINDRED_GATEWAY_MAX_RECONNECTS",
           default_value_t = Limits::DEFAULT.reconnects_max, value_parser = up_to::<usize>(1_000_000))]
     max_reconnects: usize,
@@ -150,6 +150,18 @@ struct LimitFlags {
     #[arg(long, value_name = "DURATION", env = "KINDRED_GATEWAY_READ_TIMEOUT",
           default_value_t = Limits::DEFAULT.read_timeout.as_secs(), value_parser = seconds_in::<u64>(1..=300))]
     read_timeout: u64,
+    /// How long a connection with an account watch may last. Each ends at a random time in the last third.
+    ///
+    /// With a lower value, devices spread to new replicas sooner, and their reconnections cost more CPU.
+    #[arg(long, value_name = "DURATION", env = "KINDRED_GATEWAY_MAX_CONNECTION_AGE", default_value = "12h",
+          value_parser = seconds_in::<u64>(1..=86_400))]
+    max_connection_age: u64,
+    /// The longest time over which a stopping gateway sends its devices to other replicas, 2,000 per second.
+    ///
+    /// Use 0s if there is no other replica. The process may need 10 s more to exit.
+    #[arg(long, value_name = "DURATION", env = "KINDRED_GATEWAY_MAX_DRAIN_TIME", default_value = "10s",
+          value_parser = seconds_in::<u64>(0..=3_600))]
+    max_drain_time: u64,
 }
 
 // The help texts state these defaults.
@@ -193,6 +205,8 @@ impl ConfigFlags {
                 requests_per_minute: limits.requests_per_minute,
                 anonymous_writes_per_minute: limits.anonymous_writes_per_minute,
                 read_timeout: Duration::from_secs(limits.read_timeout),
+                connection_age_max: Duration::from_secs(limits.max_connection_age),
+                drain_time_max: Duration::from_secs(limits.max_drain_time),
             },
             ..Config::new(ownership.into_ownership()?)
         })

@@ -64,8 +64,11 @@ impl<'a> Journey<'a> {
     pub(super) async fn link(&self) -> Result<LinkedDevice, Problem> {
         let started = Instant::now();
         let is_full = |problem: &Problem| problem.reason == Reason::CompanionLimitReached.name();
+        let mut may_reopen = true;
         loop {
             match self.link_once().await {
+                // A browser also opens a new ticket if a leader fails before the scan.
+                Err(problem) if may_reopen && problem.reason == Reason::TicketNotFound.name() => may_reopen = false,
                 Err(problem) if is_full(&problem) && started.elapsed() < self.config.timeout * 2 / 3 => {
                     sleep(FULL_ACCOUNT_PAUSE).await;
                     self.remove_leftovers(self.config.timeout / 3).await?;

@@ -65,8 +65,9 @@ fn page_is_current() {
         HANDOFF_FAILURE_BYTES_MAX, HANDOFF_REPORTS_MAX,
     };
     let tokens = domain! {
-        TOKEN_TTL_MS, TOKEN_SHORT_TTL_MS, TOKEN_RENEW_MS, TOKEN_RENEW_JITTER_MS, FAILSTATIC_MS_MAX, REVOCATION_TTL_MS,
-        REGION_KEY_AHEAD_MS, REGION_KEY_ROTATION_MS, REGION_KEY_PASSIVE_MS, SIGNER_AGE_MS_MAX,
+        TOKEN_TTL_MS, TOKEN_SHORT_TTL_MS, TOKEN_RENEW_MS_MIN, TOKEN_RENEW_MS_MAX, TOKEN_RENEW_MS,
+        TOKEN_RENEW_JITTER_MS, FAILSTATIC_MS_MAX, REVOCATION_TTL_MS, REGION_KEY_AHEAD_MS, REGION_KEY_ROTATION_MS,
+        REGION_KEY_PASSIVE_MS, SIGNER_AGE_MS_MAX,
     };
     let cluster = domain! {
         NODES_MAX,
@@ -82,6 +83,9 @@ fn page_is_current() {
     let admission = limits! { kindred_admission::limits, "crates/admission/src/limits.rs":
         SHEDDABLE_QUEUED_MAX, SHEDDABLE_WAIT_MAX.as_millis(), PROTECTED_QUEUED_MAX, PROTECTED_WAIT_MAX.as_millis(),
         CONCURRENCY_MAX, RENEWALS_MAX, LISTINGS_MAX, RATE_KEYS_MAX, WRONG_CODES_PER_MINUTE,
+        CREDIT_TTL.as_millis(), CREDIT_BUSY_TTL.as_millis(),
+        CREDIT_GATEWAYS_MAX, LINE_PLACES_MAX, LINE_PLACE_TTL.as_millis(),
+        LINE_RETRY_MAX.as_millis(), LINE_HELD_MAX, LINE_HOLD_MAX.as_millis(),
     };
     let health = limits! { kindred_health::limits, "crates/health/src/limits.rs":
         WINDOW_SECONDS_MAX, SEGMENTS_TRACKED_MAX, APPROVER_SEGMENTS_TRACKED_MAX, SESSION_COUNTS_MAX, RETRY_GRACE_MS,

@@ -125,6 +125,7 @@ pub fn metrics(tasks: &CriticalTasks, component: Component) -> anyhow::Result<Re
     ::metrics::counter!(kindred_telemetry::SPANS.0, "outcome" => "failed").increment(0);
     if matches!(component, Component::Gateway) {
         ::metrics::gauge!(kindred_gateway::metrics::NODES).set(0.0);
+        ::metrics::counter!(kindred_gateway::metrics::HUNG_CONNECTIONS).increment(0);
         for outcome in ["ok", "failed"] {
             ::metrics::counter!(kindred_gateway::metrics::JWKS_LOADS, "outcome" => outcome).increment(0);
         }

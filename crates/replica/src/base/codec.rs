@@ -144,6 +144,15 @@ pub(crate) fn read_list<T: Compact, C: FromIterator<T>>(input: &mut Bytes) -> De
     (0..len).map(|_| T::read_from(input)).collect()
 }
 
+impl Compact for kindred_core::id::TicketId {
+    fn write_to(&self, out: &mut BytesMut) {
+        out.put_slice(self.as_bytes());
+    }
+    fn read_from(input: &mut Bytes) -> DecodeResult<Self> {
+        Self::from_slice(&read_bytes(input, Self::LEN)?).ok_or(Malformed("ticket id"))
+    }
+}
+
 impl Compact for LogId {
     fn write_to(&self, out: &mut BytesMut) {
         out.put_u64(self.leader_id.term);

@@ -37,6 +37,7 @@ use crate::base::timings::Timings;
 use crate::base::types::{Membership, Types, Vote};
 use crate::host::running::RunningReplicas;
 use crate::replica::Replica;
+use crate::replica::audit::{Audit, Step};
 use crate::transport::client::PeerPool;
 use crate::transport::frames::{Frame, Kind};
 
@@ -133,6 +134,7 @@ impl LeaderStreams {
         } else {
             poll.last_log_id >= own.last_log_id
         };
+        mutant! { if crate::mutants::grants_poll_while_connected() { return is_same_leader && yields } }
         is_same_leader && yields && self.is_gone(replica, membership, &own.vote)
     }
 }
@@ -200,6 +202,7 @@ impl Failover {
             let is_next = majority_since.is_some_and(|since| since.elapsed() >= streams.heartbeat() * refused);
             if is_next && streams.is_gone(replica, membership, &vote) {
                 streams.record_election(replica.shard(), membership, &vote);
+                Audit::begin(replica).end(|| Step::EarlyElection(vote, membership));
                 // openraft ignores this if the vote has changed meanwhile.
                 let _ = replica.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, replica.id, None)).await;
                 return;

@@ -9,6 +9,7 @@ mod new_region;
 mod outbox;
 pub(crate) mod slot_migration;
 mod suspensions;
+pub(crate) mod ticket_sweeper;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -24,6 +24,7 @@ use crate::host::registry::RegistryCache;
 use crate::host::running::RunningReplicas;
 use crate::identity::Identity;
 use crate::replica::Replica;
+use crate::replica::holding::Holder;
 use crate::replica::internal::{STEP_TIMEOUT, internal_invocation, submission};
 use crate::routing::Router;
 use crate::routing::routes::Routes;
@@ -196,6 +197,7 @@ impl MigrationDriver<'_> {
             };
             let slots =
                 if frozen.is_empty() { scan.lowest(&remaining, FROZEN_RECORDS_MAX, FROZEN_SLOTS_MAX) } else { frozen };
+            Holder(self.replica).hand_over(|ticket| remaining.contains(ticket.slot())).await.then_some(())?;
             self.submit_step(transfer.from, SlotMigrationStep::Freeze { epoch, slots }).await?;
             // A previous leader's proposal may have committed first.
             let frozen = Some(self.read(Shard::of)?.ownership?.frozen).filter(|frozen| !frozen.is_empty())?;

@@ -25,7 +25,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use kindred_core::cluster::settings::FIXED;
+use kindred_core::cluster::renewal::RenewalInterval;
+use kindred_core::cluster::settings::{FIXED, IN_MEMORY, RENEWAL_INTERVAL, UNSCANNED_TICKETS};
+use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::env::Env;
 use kindred_core::id::{ClusterId, ShardId};
 use kindred_core::mutant;
@@ -237,7 +239,8 @@ impl Bootstrap {
     }
 
     /// Gives a new cluster the highest version that all its nodes support. [`crate::cluster::shared_settings`] copies
-    /// it from this data directory to the node registry, and from there to the other nodes.
+    /// it from this data directory to the node registry, and from there to the other nodes. The long renewal interval
+    /// takes the same way to the registry.
     async fn start_finalized(&self) -> Result<(), BootstrapBlocked> {
         let own = self.reports.info();
         let mut version = own.build.supports;
@@ -246,7 +249,14 @@ impl Bootstrap {
             version = version.min(peer.info().ok_or_else(lost)?.build.supports);
         }
         mutant!(let version = crate::mutants::ignore_peer_versions(version, own.build.supports));
-        let format = DataFormat { version, settings: own.settings.only(&FIXED) };
+        let mut settings = own.settings.only(&FIXED);
+        if version >= ClusterVersion::RENEWAL_INTERVAL {
+            settings = settings.with(RENEWAL_INTERVAL, RenewalInterval::MAX);
+        }
+        if version >= ClusterVersion::HELD_TICKETS {
+            settings = settings.with(UNSCANNED_TICKETS, IN_MEMORY);
+        }
+        let format = DataFormat { version, settings };
         Ok(self.identity.raise_format(&self.log_writer, format).await?)
     }
 

@@ -15,11 +15,13 @@ use crate::host::reports::ReplicaReports;
 use crate::identity::Identity;
 use crate::leader;
 use crate::leader::slot_migration::SlotMigrator;
+use crate::leader::ticket_sweeper::TicketSweeper;
 use crate::raft::log_store::LogStore;
 use crate::raft::network::Network;
 use crate::raft::purge::Purger;
 use crate::raft::snapshot_throttle::SnapshotThrottle;
 use crate::raft::waves::Waves;
+use crate::replica::audit::{Audit, Step};
 use crate::replica::batch_verifier::BatchVerifier;
 use crate::replica::disk_space::DiskSpace;
 use crate::replica::keyring::Keyring;
@@ -97,6 +99,7 @@ impl ReplicaFactory {
         // openraft reads the log at startup and reports corruption only as text.
         let classify = |error: Error| if health.is_corrupt() { Error::Corrupt(error.to_string()) } else { error };
         let replica = Arc::new(started.map_err(classify)?);
+        Audit::begin(&replica).end(|| Step::Started);
         self.replica_reports.on_started(&replica);
         Ok((replica, log))
     }
@@ -108,6 +111,7 @@ pub(crate) struct ReplicaTasks {
     pub(crate) membership: MembershipDriver,
     pub(crate) purger: Purger,
     pub(crate) slot_migrator: SlotMigrator,
+    pub(crate) ticket_sweeper: TicketSweeper,
 }
 
 impl ReplicaTasks {
@@ -118,6 +122,7 @@ impl ReplicaTasks {
             self.membership.run(&replica),
             self.purger.run(&replica.raft, &replica.state, log),
             self.slot_migrator.run(&replica),
+            self.ticket_sweeper.run(&replica),
             checksum::run(replica.state.clone()),
         );
     }

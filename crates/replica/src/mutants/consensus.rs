@@ -6,7 +6,7 @@ use kindred_core::mutants;
 use kindred_store::engine::Write;
 use kindred_store::keys::MetaKey;
 use kindred_store::log_writer::LogWriter;
-use openraft::raft::VoteRequest;
+use openraft::raft::{VoteRequest, VoteResponse};
 
 use crate::base::codec::Compact as _;
 use crate::base::types::{Types, Vote};
@@ -60,4 +60,21 @@ pub(crate) fn fails_over_without_majority() -> bool {
 /// Keeps a replica in service although its log has gone backwards.
 pub(crate) fn accepts_older_copy() -> bool {
     mutants::is("older-copy-accepted")
+}
+
+/// Agrees to an early election although the leader's stream is open.
+pub(crate) fn grants_poll_while_connected() -> bool {
+    mutants::is("poll-ignores-connection")
+}
+
+/// Answers a pre-vote by term and log alone.
+pub(crate) fn grant_despite_lease(request: &VoteRequest<Types>, own: &mut VoteResponse<Types>) {
+    let is_eligible = request.vote.leader_id.term > own.vote.leader_id.term && request.last_log_id >= own.last_log_id;
+    own.vote_granted |= is_eligible && mutants::is("pre-vote-ignores-lease");
+}
+
+/// Tells the voters of an ordinary election to ignore their lease.
+pub(crate) fn claim_transfer(mut request: VoteRequest<Types>) -> VoteRequest<Types> {
+    request.leadership_transfer |= mutants::is("election-claims-transfer");
+    request
 }

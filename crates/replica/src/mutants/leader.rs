@@ -7,6 +7,16 @@ pub(crate) fn never_resumes_saga() -> bool {
     mutants::is("saga-never-resumed")
 }
 
+/// Gives up leadership or slots without logging the tickets in memory.
+pub(crate) fn handover_drops_tickets() -> bool {
+    mutants::is("handover-drops-tickets")
+}
+
+/// Cancels a ticket in memory while its scan is on the way to the log.
+pub(crate) fn cancel_overtakes_scan() -> bool {
+    mutants::is("cancel-overtakes-scan")
+}
+
 /// Expires an approved ticket before its deadline instead of finishing the link.
 pub(crate) fn expires_tickets_early() -> bool {
     mutants::is("sweep-unchecked")

@@ -7,6 +7,7 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendEr
 use crate::base::codec::{AppendResult, encode_append_result};
 use crate::base::types::{LogId, Types, log_id};
 use crate::replica::Replica;
+use crate::replica::audit::{Audit, Step};
 use crate::state::health::log_went_backwards;
 use crate::transport::frames::{Failure, PeerError};
 
@@ -51,6 +52,8 @@ pub(super) async fn append(
     contact: LeaderContact,
     is_heartbeat: bool,
 ) -> Result<Bytes, PeerError> {
+    let audit = Audit::begin(replica);
+    let leader = request.vote;
     let before = request.prev_log_id;
     let last = request.entries.last().map(|entry| entry.log_id).or(before);
     let response = replica.raft.append_entries(request).await.map_err(|_| Failure::Unavailable)?;
@@ -62,6 +65,9 @@ pub(super) async fn append(
     {
         replica.state.health().record_error(&error);
         return Err(Failure::Unavailable.into());
+    }
+    if !matches!(appended, Err(StreamAppendError::HigherVote(_))) {
+        audit.end(|| Step::Acknowledged(leader));
     }
     contact.record(replica, &appended);
     Ok(encode_append_result(&appended))

@@ -34,6 +34,7 @@ use crate::peer_service::appends::{LeaderContact, append};
 use crate::peer_service::handshake::Handshakes;
 use crate::peer_service::requests::{Requests, replica_for};
 use crate::raft::network::decode_append;
+use crate::replica::audit::with_auditor;
 use crate::transport::frames::proto::peer_server;
 use crate::transport::frames::{FRAMES_QUEUED_MAX, Failure, Frame, Frames, Kind, batch_frames};
 
@@ -105,6 +106,7 @@ impl PeerStream {
         let Self { service, responses, leader_stream, .. } = self;
         drop(responses);
         if let Some((node, number)) = leader_stream {
+            with_auditor(|auditor| auditor.on_leader_stream(&service.identity.name, &node, number, false));
             service.failover.on_stream_closed(&node, number).await;
         }
     }
@@ -179,8 +181,12 @@ impl PeerStream {
     async fn dispatch(&mut self, caller: &Hello, frame: Frame, appends: &mut PendingAppends) {
         match frame.kind() {
             Kind::Append | Kind::Heartbeat => {
-                let streams = &self.service.failover.leader_streams;
-                self.leader_stream.get_or_insert_with(|| (caller.name.clone(), streams.open(&caller.name)));
+                if self.leader_stream.is_none() {
+                    let PeerService { failover, identity, .. } = &self.service;
+                    let number = failover.leader_streams.open(&caller.name);
+                    with_auditor(|auditor| auditor.on_leader_stream(&identity.name, &caller.name, number, true));
+                    self.leader_stream = Some((caller.name.clone(), number));
+                }
                 if let Some(response) = self.start_append(frame, appends) {
                     let _ = self.responses.send(response).await;
                 }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use kindred_core::cluster::membership::ShardStatus;
+use kindred_core::id::TicketId;
 use kindred_wire::routing::subscribers::AckQuery;
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 
@@ -40,6 +41,7 @@ pub fn reencode(kind: Kind, payload: Bytes) -> Option<Bytes> {
         Kind::Announce => of::<Announcement>(&payload).or_else(|| of::<AddressBook>(&payload)),
         Kind::Standing => of::<ShardStatus>(&payload),
         Kind::Changes => of::<ChangesRequest>(&payload).or_else(|| of::<ChangesReply>(&payload)),
+        Kind::TicketsEnded => of::<Vec<TicketId>>(&payload),
         _ => None,
     }
 }

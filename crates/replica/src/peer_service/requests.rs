@@ -18,6 +18,8 @@ use crate::host::running::RunningReplicas;
 use crate::lifecycle::bootstrap::Bootstrap;
 use crate::peer_service::shard_requests::ShardRequests;
 use crate::replica::Replica;
+use crate::replica::audit::{Audit, Step};
+use crate::routing::changes::ChangeWatches;
 use crate::routing::exchange::Exchange;
 use crate::transport::frames::{Failure, Frame, Kind, PeerError};
 
@@ -31,6 +33,7 @@ pub(crate) struct Requests {
     pub(crate) exchange: Arc<Exchange>,
     pub(crate) registration: Arc<Registration>,
     pub(crate) shards: ShardRequests,
+    pub(crate) watches: Arc<ChangeWatches>,
     pub(crate) backup_sessions: Sessions,
 }
 
@@ -61,6 +64,10 @@ impl Requests {
             Kind::Form => return self.bootstrap.serve_form(payload).await,
             Kind::Heard => return self.exchange.serve_ack_query(payload).await,
             Kind::Changes => return self.shards.serve_changes(shard, caller, payload).await,
+            Kind::TicketsEnded => {
+                self.watches.notify_tickets(shard, Vec::decode(payload)?);
+                return Ok(Bytes::new());
+            }
             Kind::Health => return self.exchange.serve_health(payload),
             Kind::Backup => return self.backup_sessions.serve(&self.running, shard, caller, payload).await,
             Kind::Announce => return self.registration.serve_announce(caller, payload).await,
@@ -71,15 +78,24 @@ impl Requests {
         let replica = replica_for(&self.running, frame).ok_or(Failure::NoReplica)?;
         mutant! { if let Some(voted) = crate::mutants::vote_ignoring_log(&replica, frame).await { return voted } }
         let stopped = |_| PeerError::from(Failure::Unavailable);
+        let audit = Audit::begin(&replica);
         match frame.kind() {
-            Kind::Vote => Ok(replica.raft.vote(VoteRequest::decode(payload)?).await.map_err(stopped)?.encode()),
+            Kind::Vote => {
+                let request = VoteRequest::<Types>::decode(payload)?;
+                audit.end(|| Step::VoteRequested(&request));
+                Ok(replica.raft.vote(request).await.map_err(stopped)?.encode())
+            }
             Kind::PreVote => {
                 let request = VoteRequest::<Types>::decode(payload)?;
                 let mut response = replica.raft.pre_vote(request.clone()).await.map_err(stopped)?;
                 if request.leadership_transfer {
                     response.vote_granted = self.leader_streams.grants(&replica, &request, &response);
                 } else {
+                    mutant!(crate::mutants::grant_despite_lease(&request, &mut response));
                     replica.on_pre_vote(&request, &response);
+                }
+                if response.vote_granted {
+                    audit.end(|| Step::PreVoteGranted(&request, &response));
                 }
                 Ok(response.encode())
             }
@@ -89,11 +105,15 @@ impl Requests {
             Kind::WouldLead => Ok(Bytes::new()),
             Kind::TransferLeader if replica.is_stepping_down() => Err(Failure::Unavailable.into()),
             Kind::TransferLeader => {
-                let request = TransferLeaderRequest::decode(payload)?;
+                let request = TransferLeaderRequest::<Types>::decode(payload)?;
+                audit.end(|| Step::TransferRequested(*request.from_leader()));
                 let transferred = replica.raft.handle_transfer_leader(request).await;
                 Ok(encode_transfer_result(&transferred.map_err(|_| Failure::Unavailable)?))
             }
-            Kind::Snapshot => replica.snapshot_receiver.receive(payload, &replica.state, &replica.raft).await,
+            Kind::Snapshot => {
+                audit.end(|| Step::SnapshotReceived);
+                replica.snapshot_receiver.receive(payload, &replica.state, &replica.raft).await
+            }
             _ => Err(Failure::Refused.into()),
         }
     }

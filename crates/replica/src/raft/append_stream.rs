@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
+use kindred_core::mutant;
 use metrics::Counter;
 use openraft::EntryPayload;
 use openraft::raft::AppendEntriesRequest;
@@ -208,6 +209,7 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
         if let Some(last_entry) = sent.as_ref().and_then(|sent| sent.last_entry) {
             self.target.set_standby(self.committed >= Some(last_entry) && self.target.may_defer_commits());
         }
+        mutant! { if crate::mutants::counts_stale_ack() { return Some(result) } }
         match sent {
             // When a follower acknowledges a log id, openraft looks up the latest request that ends at that id, and
             // concludes that the follower still accepted this leader when that request was created. It confirms

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures::{Stream, StreamExt as _};
 use kindred_core::cluster::version::ClusterVersion;
+use kindred_core::mutant;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -259,6 +260,7 @@ impl RaftNetworkV2<Types> for RaftClient {
     }
 
     async fn vote(&mut self, request: VoteRequest<Types>, option: RPCOption) -> Result<VoteResponse<Types>, RpcError> {
+        mutant!(let request = crate::mutants::claim_transfer(request));
         self.request_vote(Kind::Vote, request, option).await
     }
 

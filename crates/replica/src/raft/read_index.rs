@@ -106,6 +106,7 @@ async fn confirm(raft: Raft, pacing: Arc<Pacing>) -> Result<(), Unconfirmed> {
         Ok(confirmed) => confirmed,
         Err(_) => round.await,
     };
+    mutant! { if confirmed.is_ok() && crate::mutants::reads_before_apply() { return Ok(()) } }
     match confirmed {
         Ok(linearizer) => linearizer.await_ready(&raft).await.map(drop).map_err(|_| Unconfirmed::Unavailable),
         Err(error) if error.forward_to_leader().is_some() => Err(Unconfirmed::NotLeader),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use futures::{Stream, StreamExt as _};
 use kindred_core::mutant;
 use kindred_core::state_machine::apply::apply;
+use kindred_core::state_machine::outcome::Aggregate;
 use kindred_core::state_machine::state::ApplyResult;
 use kindred_store::codec::decode_entry;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
@@ -50,7 +51,8 @@ impl StateMachine {
         let mut replies = Replies::default();
         let mut events = Vec::new();
         match entry.payload {
-            EntryPayload::Blank => {}
+            // Every term begins with a blank entry.
+            EntryPayload::Blank => change.touched.push(Aggregate::Leader),
             EntryPayload::Membership(membership) => {
                 change.membership = Some(StoredMembership::new(Some(log_id), membership));
             }

@@ -17,6 +17,7 @@ use crate::host::running::RunningReplicas;
 use crate::identity::Identity;
 use crate::metrics as names;
 use crate::replica::Replica;
+use crate::replica::holding::Holder;
 use crate::routing::routes::Routes;
 use crate::state::shard_map::SharedShardMap;
 
@@ -67,7 +68,8 @@ impl Gauges {
         let view = StateView::new(self.engine.as_ref(), replica.shard(), generation);
         let timers = view.timers_between(from_ms, now_ms + CODE_TICKET_TTL_MS, TIMERS_SCANNED_MAX).unwrap_or_default();
         let others = timers.iter().filter(|(_, timer)| matches!(timer, Timer::TicketDeadline(_) | Timer::Saga(_)));
-        Shard::of(&view).map_or(0, |shard| shard.waiting_tickets) + others.count() as u64
+        let held = Holder(replica).tickets().waiting();
+        Shard::of(&view).map_or(0, |shard| shard.waiting_tickets) + (others.count() + held) as u64
     }
 }
 

@@ -20,9 +20,11 @@ pub(super) fn delay_of(replica: &Replica, command: &Command) -> Delay {
     }
 }
 
-/// Whether the command acknowledges effects, or records a link that watches learn of from the account's shard.
+/// Whether no device waits for the command itself. Watches learn of a link from the account's shard.
 fn is_deferrable(replica: &Replica, command: &Command) -> bool {
     match command {
+        // The scan that follows starts the entry. A handover waits for its last few tickets.
+        Command::StoreTicket(_) => true,
         Command::AckEffects { .. } => true,
         Command::Settle { ticket, outcome: TicketOutcome::Linked(_) } if defers_settlements(replica) => {
             let found = replica.state.read(|view, _| view.get(&Key::Ticket(*ticket)));

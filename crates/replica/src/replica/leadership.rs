@@ -13,6 +13,7 @@ use crate::base::timings::ALIVE_WITHIN;
 use crate::base::types::{Member, Membership, Types};
 use crate::raft::candidates::is_better;
 use crate::replica::Replica;
+use crate::replica::holding::Holder;
 use crate::transport::client::{CallError, PeerPool};
 use crate::transport::frames::{Frame, Kind};
 
@@ -98,6 +99,7 @@ impl Replica {
         for candidate in to.iter().filter_map(|id| candidates.iter().find(|c| c.id == *id && c.is_eligible)) {
             if self.is_leader() && self.would_lead(peers, candidate).await {
                 tracing::info!(shard = self.shard().0, to = candidate.member.name, "transferring leadership");
+                Holder(self).prepare_transfer().await;
                 return self.raft.trigger().transfer_leader(candidate.id).await.is_ok();
             }
         }
@@ -149,6 +151,7 @@ impl Replica {
         if !self.is_leader() {
             return true;
         }
+        Holder(self).prepare_transfer().await;
         let mut others: Vec<_> = self.candidates().into_iter().filter(|c| c.id != self.id && c.is_eligible).collect();
         let is_home = |c: &Candidate| self.home.is_some_and(|home| c.member.region == home.0);
         others.sort_by_key(|c| std::cmp::Reverse((is_home(c), c.matched)));

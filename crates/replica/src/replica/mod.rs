@@ -1,8 +1,10 @@
 //! One replica of one shard: submissions, reads and staleness.
 
+pub mod audit;
 pub(crate) mod batch_verifier;
 pub(crate) mod deferral;
 pub(crate) mod disk_space;
+pub(crate) mod holding;
 pub(crate) mod internal;
 pub(crate) mod join_queue;
 pub(crate) mod keyring;
@@ -24,7 +26,7 @@ use kindred_core::state_machine::authenticate::{AuthenticationContext, examine};
 use kindred_core::state_machine::command::{Command, Invocation, Submission};
 use kindred_core::state_machine::outcome::CommitResult;
 use kindred_core::state_machine::query::{Answer, Query, answer};
-use kindred_core::state_machine::state::{Key, ReadError, Record, View as _};
+use kindred_core::state_machine::state::{Key, ReadError, Record};
 use kindred_wire::routing::bulk_throttle::BulkThrottle;
 use kindred_wire::shards::{ReadResult, ShardError};
 use kindred_wire::trace::Span;
@@ -45,8 +47,10 @@ use crate::raft::read_index::{ReadIndex, Unconfirmed};
 use crate::raft::snapshot::SnapshotReceiver;
 use crate::raft::state_machine::{Raft, StateMachine};
 use crate::raft::waves::Waves;
+use crate::replica::audit::{Audit, Step};
 use crate::replica::batch_verifier::BatchVerifier;
 use crate::replica::disk_space::DiskSpace;
+use crate::replica::holding::Holder;
 use crate::replica::join_queue::JoinQueue;
 use crate::replica::keyring::Keyring;
 use crate::state::State;
@@ -247,7 +251,7 @@ impl Replica {
         }
         let span = self.span("raft commit");
         span.set_variant("kindred.command", &invocation.command);
-        let committed = self.propose(invocation, deadline).await.inspect_err(|error| error.record(&span))?;
+        let committed = Holder(self).decide(invocation, deadline).await.inspect_err(|error| error.record(&span))?;
         span.set_number("kindred.log_index", committed.log_index);
         let nonce = self.authentication_context(&self.ticket_keys(), committed.shard_time_ms).next_nonce(submission);
         Ok(CommitResult { nonce, ..committed })
@@ -267,7 +271,8 @@ impl Replica {
     fn lacks_ticket_key(&self, command: &Command) -> bool {
         let (Command::Scan { ticket, .. } | Command::ScanCode { ticket, .. }) = command else { return false };
         let keys = self.ticket_keys();
-        let found = self.state.read(|view, _| view.get(&Key::Ticket(*ticket)));
+        let found =
+            self.state.read(|view, _| Holder(self).read(view, Some(ticket), |it| it.get(&Key::Ticket(*ticket))));
         matches!(found, Ok(Some(Record::Ticket(ticket))) if keys.is_key_removed(&ticket))
     }
 
@@ -286,7 +291,8 @@ impl Replica {
         let keys = self.ticket_keys();
         let examined = self.state.read(|view, live| {
             let context = self.authentication_context(&keys, self.state.estimate_time_ms(live));
-            examine(view, &context, submission)
+            let ticket = holding::ticket_of(&submission.envelope.command);
+            Holder(self).read(view, ticket, |view| examine(view, &context, submission))
         });
         Ok(match self.ok_or_unavailable(examined)? {
             Ok(pending) => {
@@ -332,6 +338,13 @@ impl Replica {
 
     /// ReadIndex: confirms that this replica is the leader and has applied everything committed before the call.
     pub async fn read_index(&self) -> Result<(), RequestError> {
+        let audit = Audit::begin(self);
+        self.confirm_leadership().await?;
+        audit.end(|| Step::ReadConfirmed(self.state.read(|_, live| live.applied)));
+        Ok(())
+    }
+
+    async fn confirm_leadership(&self) -> Result<(), RequestError> {
         mutant! { if self.lease.skips_read_index(self) { return Ok(()) } }
         self.read_index.confirm().await.map_err(|error| match error {
             Unconfirmed::NotLeader => self.not_leader(),
@@ -378,7 +391,8 @@ impl Replica {
         let keys = self.ticket_keys();
         let result = self.state.read(|view, live| {
             let now_ms = self.state.estimate_time_ms(live);
-            let answer = answer(view, &keys, now_ms, query)?;
+            let ticket = if let Query::Ticket(id) = query { Some(id) } else { None };
+            let answer = Holder(self).read(view, ticket, |view| answer(view, &keys, now_ms, query))?;
             let applied_index = live.applied.map_or(0, |id| id.index);
             Ok(ReadResult { shard: self.shard(), answer, age_ms, shard_time_ms: now_ms, applied_index })
         });

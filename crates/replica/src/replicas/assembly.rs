@@ -18,6 +18,7 @@ use crate::failpoints::LinkFailpoints;
 use crate::host::failover::Failover;
 use crate::identity::Identity;
 use crate::leader::slot_migration::SlotMigrator;
+use crate::leader::ticket_sweeper::TicketSweeper;
 use crate::lifecycle::Lifecycle;
 use crate::lifecycle::bootstrap::{Bootstrap, BootstrapWindow};
 use crate::lifecycle::factory::{ReplicaFactory, ReplicaTasks};
@@ -121,7 +122,8 @@ fn lifecycle(
         router: routing.router.clone(),
         leaders: routing.leaders.clone(),
     };
-    let tasks = ReplicaTasks { router: routing.router.clone(), membership, purger, slot_migrator };
+    let ticket_sweeper = TicketSweeper { peers: base.peers.clone(), registry: host.registry.clone() };
+    let tasks = ReplicaTasks { router: routing.router.clone(), membership, purger, slot_migrator, ticket_sweeper };
     Arc::new(Lifecycle::new(host.node.clone(), host.running.clone(), factory, tasks))
 }
 
@@ -147,19 +149,20 @@ fn replicas(
     });
     let exchange =
         Arc::new(Exchange { peers: base.peers.clone(), observer: host.observer.clone(), subscribers: Arc::default() });
+    let watches = Arc::new(ChangeWatches {
+        running: host.running.clone(),
+        placement: host.placement.clone(),
+        routes: routing.routes.clone(),
+        remote: RemoteWatchers::default(),
+        waiting_for_replica: Default::default(),
+    });
     let (readiness, availability) = probes(options, base, host, routing, &bootstrap);
     Replicas {
         identity: base.identity.clone(),
         running: host.running.clone(),
         placement: host.placement.clone(),
         router: routing.router.clone(),
-        watches: Arc::new(ChangeWatches {
-            running: host.running.clone(),
-            placement: host.placement.clone(),
-            routes: routing.routes.clone(),
-            remote: RemoteWatchers::default(),
-            waiting_for_replica: Default::default(),
-        }),
+        watches: watches.clone(),
         keyring: base.keyring.clone(),
         verifier: base.verifier.clone(),
         view: view(base, host, routing),
@@ -173,7 +176,7 @@ fn replicas(
             placement: host.placement.clone(),
             routes: routing.routes.clone(),
         },
-        peer_service: peer_service(base, host, routing, &bootstrap, &exchange, registration),
+        peer_service: peer_service(base, host, routing, &bootstrap, &exchange, registration, watches),
         exchange,
         bootstrap,
         readiness,
@@ -266,6 +269,7 @@ fn peer_service(
     bootstrap: &Arc<Bootstrap>,
     exchange: &Arc<Exchange>,
     registration: &Arc<Registration>,
+    watches: Arc<ChangeWatches>,
 ) -> PeerService {
     let handshakes = Arc::new(Handshakes {
         identity: base.identity.clone(),
@@ -285,6 +289,7 @@ fn peer_service(
         exchange: exchange.clone(),
         registration: registration.clone(),
         shards,
+        watches,
         backup_sessions: host.backup_sessions.clone(),
     });
     let failover = Arc::new(Failover {

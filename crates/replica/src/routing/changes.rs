@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use kindred_core::id::ShardId;
+use kindred_core::id::{ShardId, TicketId};
 use kindred_core::state_machine::outcome::Aggregate;
 use kindred_wire::shards::BoxFuture;
 use parking_lot::Mutex;
@@ -120,6 +120,9 @@ pub(crate) struct ChangeWatches {
 impl ChangeWatches {
     pub(crate) fn watch(&self, shard: ShardId, aggregate: Aggregate, limit: Duration) -> BoxFuture<'static, ()> {
         fn wait<K: Ord + Send + 'static>(mut watcher: Watcher<K>, limit: Duration) -> BoxFuture<'static, ()> {
+            if limit == Duration::from_millis(u64::MAX) {
+                return Box::pin(async move { watcher.changed().await });
+            }
             Box::pin(async move { _ = timeout(limit, watcher.changed()).await })
         }
         if self.placement.is_remote(shard) {
@@ -130,6 +133,17 @@ impl ChangeWatches {
         match local.filter(|(_, replica)| replica.state.health().check().is_ok()) {
             Some((watcher, _)) => wait(watcher, limit),
             None => wait(self.waiting_for_replica.watch(shard), limit),
+        }
+    }
+
+    /// Wakes the watchers of tickets that have changed in the leader's memory.
+    pub(crate) fn notify_tickets(&self, shard: ShardId, tickets: Vec<TicketId>) {
+        let changed: Vec<_> = tickets.into_iter().map(Aggregate::Ticket).collect();
+        if let Some(replica) = self.running.get(shard) {
+            replica.state.notify(&changed);
+        }
+        if let Some(remote) = self.remote.shards.lock().get(&shard) {
+            remote.watchers.notify(&Vec::from_iter(changed.iter().map(ChangeKey::of)));
         }
     }
 

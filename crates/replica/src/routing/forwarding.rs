@@ -30,6 +30,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// Most nodes that one request tries.
 const ATTEMPTS_MAX: usize = 3;
+/// How often a forwarded request checks whether its leader has been replaced.
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const MAP_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The node that was asked last, and its response.
@@ -86,7 +88,11 @@ impl Forwarder {
         let known = leader.and_then(|name| self.peers.get(&name));
         if !self.placement.is_remote(shard) && !self.placement.is_leaving() {
             let Some(peer) = known else { return (None, Err(CallError::NotSent)) };
-            let response = peer.call(request, timeout).await;
+            let response = tokio::select! {
+                biased;
+                response = peer.call(request, timeout) => response,
+                () = self.wait_until_replaced(shard, &peer) => Err(CallError::Timeout),
+            };
             return (Some(peer), response);
         }
         let route = self.routes.route(shard);
@@ -112,12 +118,31 @@ impl Forwarder {
         (asked.pop(), last)
     }
 
+    /// Completes once `leader` is silent and has a successor. One that still responds is awaited even then, because it
+    /// can tell whether a command had an effect.
+    async fn wait_until_replaced(&self, shard: ShardId, leader: &PeerConnection) {
+        loop {
+            tokio::time::sleep(LEADER_POLL_INTERVAL).await;
+            if leader.is_silent() && self.routes.leader(shard).is_some_and(|current| current != leader.name()) {
+                return;
+            }
+        }
+    }
+
     /// Answers a local read from the nearest node that has the shard. `None` if none responds.
     pub(crate) async fn read_nearby(&self, shard: ShardId, query: &Query) -> Option<ReadResult> {
+        self.read_from(&self.routes.route(shard).readers, shard, query).await
+    }
+
+    pub(crate) async fn read_at_leader(&self, shard: ShardId, query: &Query) -> Option<ReadResult> {
+        self.read_from(&[self.peers.get(&self.routes.leader(shard)?)?], shard, query).await
+    }
+
+    async fn read_from(&self, peers: &[Arc<PeerConnection>], shard: ShardId, query: &Query) -> Option<ReadResult> {
         let span = Span::client("forward query");
         span.set_number("kindred.shard", shard.0.into());
         let request = Frame::request(shard.0, 0, Kind::Read, encode_query(query)).in_span(&span);
-        for peer in self.routes.route(shard).readers.iter().take(ATTEMPTS_MAX) {
+        for peer in peers.iter().take(ATTEMPTS_MAX) {
             let sent_ms = self.env.clock.monotonic_ms();
             let Ok(mut response) = peer.call(request.clone(), READ_TIMEOUT).await else { continue };
             let Ok(map_epoch) = u64::read_from(&mut response) else { continue };

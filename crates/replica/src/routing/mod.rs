@@ -129,6 +129,15 @@ impl Router {
         }
     }
 
+    /// Reads the presumed leader's state, with no quorum and no retry.
+    async fn read_at_leader(&self, shard: ShardId, query: Query) -> Result<ReadResult, ShardError> {
+        let read = match self.running.get(shard).filter(|replica| replica.is_leader()) {
+            Some(replica) => replica.query_applied(&query),
+            None => self.forwarder.read_at_leader(shard, &query).await,
+        };
+        read.filter(|read| !matches!(read.answer, Answer::WrongShard)).ok_or(NO_LEADER)
+    }
+
     /// Answers a local query from a replica that has had no leader since it started, so that a metadata shard outage
     /// does not stop the other shards. Only two answers may be arbitrarily old: the region keys, and a directory entry,
     /// whose region can redirect. The age is reported as the greatest.
@@ -264,6 +273,9 @@ impl ShardData for Router {
         query: Query,
         consistency: Consistency,
     ) -> BoxFuture<'_, Result<ReadResult, ShardError>> {
-        Box::pin(self.query_at_owner(shard, query, consistency))
+        match consistency {
+            Consistency::Leader => Box::pin(self.read_at_leader(shard, query)),
+            Consistency::Linearizable | Consistency::Local => Box::pin(self.query_at_owner(shard, query, consistency)),
+        }
     }
 }

@@ -36,6 +36,7 @@ impl ChangeKey {
             Aggregate::Revoked => return Self(0),
             Aggregate::Moves => return Self(1),
             Aggregate::Events => return Self(2),
+            Aggregate::Leader => return Self(3),
         };
         Self(hash.0.first_chunk().map_or(0, |head| u32::from_be_bytes(*head)))
     }

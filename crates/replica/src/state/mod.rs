@@ -4,6 +4,7 @@ pub mod cache;
 pub(crate) mod change_log;
 pub(crate) mod checksum;
 pub mod health;
+pub(crate) mod held_tickets;
 pub(crate) mod meta;
 pub(crate) mod release_tap;
 pub(crate) mod shard_map;
@@ -23,6 +24,7 @@ use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::env::Env;
 use kindred_core::id::{RegionIndex, ShardId};
 use kindred_core::limits::SHARD_TIME_STEP_MS_MAX;
+use kindred_core::model::Ticket;
 use kindred_core::mutant;
 use kindred_core::state_machine::outcome::Aggregate;
 use kindred_core::state_machine::state::{Change, Key, Record, Shard};
@@ -42,6 +44,7 @@ use crate::state::cache::{CachedView, Namespace, RecordCache};
 use crate::state::change_log::ChangeLog;
 use crate::state::checksum::Checksums;
 use crate::state::health::Health;
+use crate::state::held_tickets::HeldTickets;
 use crate::state::meta::{put_meta, read_meta};
 use crate::state::release_tap::ReleaseTap;
 use crate::state::shard_map::SharedShardMap;
@@ -59,6 +62,7 @@ pub struct State {
     live: RwLock<LiveState>,
     watchers: Watchers<Aggregate>,
     pub(crate) change_log: ChangeLog,
+    pub(crate) held_tickets: Mutex<HeldTickets>,
     effects: watch::Sender<u64>,
     entries_applied: AtomicU64,
     has_suspensions: AtomicBool,
@@ -152,6 +156,7 @@ impl State {
             context,
             live: RwLock::new(live),
             watchers: Watchers::default(),
+            held_tickets: Mutex::default(),
             change_log: ChangeLog::new(applied.map_or(0, |id| id.index)),
             effects: watch::Sender::new(0),
             entries_applied: AtomicU64::new(0),
@@ -210,6 +215,15 @@ impl State {
     /// Subscribes to changes of `aggregate`, for [`kindred_wire::shards::LocalReplicas::changed`].
     pub fn watch(&self, aggregate: Aggregate) -> Watcher<Aggregate> {
         self.watchers.watch(aggregate)
+    }
+
+    pub fn tickets_in_memory(&self) -> Vec<Arc<Ticket>> {
+        self.held_tickets.lock().all().cloned().collect()
+    }
+
+    /// Wakes this node's watchers for a change that has no log entry.
+    pub(crate) fn notify(&self, changed: &[Aggregate]) {
+        self.watchers.notify(changed);
     }
 
     /// Tells all watchers, here and on other nodes, that anything may have changed.

@@ -33,6 +33,7 @@ oneof_codec! {
             ticket, device_key, method: fields!(method, code_account), requester, key, terms, code_digest, context,
             session_lifetime_ms
         } = Open,
+        StoreTicket(ticket),
         Scan { ticket, scan } = ScanTicket,
         ScanCode { ticket, scan, attempt_digest, is_correct } = ScanCode,
         Approve { ticket, approval, envelope, number, session_lifetime_ms } = Approve,
@@ -90,6 +91,12 @@ oneof_codec! {
         Transfer(step),
     }
 }
+
+value_codec!(
+    kindred_core::model::Ticket = Box<crate::proto::Ticket>,
+    |ticket| Box::new(super::Codec::to_proto(ticket)),
+    |ticket, what| super::Codec::from_proto(*ticket, what)
+);
 
 enum_codec! { Decision = Decision, "decision of a DecideTicket" { Cancelled, Expired } }
 

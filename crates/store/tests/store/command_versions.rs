@@ -154,6 +154,8 @@ fn commands() -> Vec<Command> {
         crate::access::commands(),
         crate::incidents::commands(),
         crate::logins::commands(),
+        samples::ticket_states().into_iter().map(|state| Command::StoreTicket(samples::ticket(state).into())).collect(),
+        vec![Command::StoreTicket(samples::ticket(TicketState::Locked).into())],
         crate::trust::commands(),
         version_4_imports(),
         steps,

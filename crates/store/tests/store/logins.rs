@@ -63,6 +63,7 @@ pub fn commands() -> Vec<Command> {
             companions_max: None,
             session_lifetime_ms: 7,
         },
+        Command::StoreTicket(samples::ticket(TicketState::Open).into()),
     ]
 }
 

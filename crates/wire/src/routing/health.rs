@@ -87,6 +87,9 @@ pub struct HealthReply {
     pub tickets: Vec<TicketNote>,
     #[prost(message, repeated, tag = "7")]
     pub faults: Vec<Fault>,
+    /// Comes with the baseline, if the renewal interval is too long for a window to show the sessions in use.
+    #[prost(uint64, tag = "8")]
+    pub hourly_renewals: u64,
     #[prost(message, optional, tag = "20")]
     pub gateways: Option<GatewayNotes>,
 }

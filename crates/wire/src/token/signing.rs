@@ -143,6 +143,11 @@ impl KeySet {
         self.keys.get(kid)
     }
 
+    /// The `kid` of each key.
+    pub fn kids(&self) -> impl Iterator<Item = &str> {
+        self.keys.keys().map(String::as_str)
+    }
+
     /// Serializes the set as a JWK Set (RFC 7517).
     pub fn jwks(&self) -> String {
         let keys = self.keys.iter().map(|(kid, key)| {

@@ -36,7 +36,8 @@ spec:
         prometheus.io/port: "7481"
     spec:
       {{- include "kindred.pod" (list . "-gateway" $gateway) | nindent 6 }}
-      terminationGracePeriodSeconds: 60
+      # Up to 45 s of preStop, 120 s of draining, and 10 s for the last calls.
+      terminationGracePeriodSeconds: 180
       topologySpreadConstraints:
         {{- range list "kubernetes.io/hostname" "topology.kubernetes.io/zone" }}
         - maxSkew: 1
@@ -90,6 +91,8 @@ spec:
           env:
             - name: KINDRED_GATEWAY_STATE_FILE
               value: /var/lib/kindred/gateway/sign-outs
+            - name: KINDRED_GATEWAY_MAX_DRAIN_TIME
+              value: 120s
             {{- include "kindred.clientEnv" . | nindent 12 }}
             {{- include "kindred.caEnv" . | indent 12 }}
             {{- include "kindred.env" .Values.otel.env | indent 12 }}

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use kindred_check::checkers::pairing::held_tickets::{IN_LOG, IN_MEMORY};
 use kindred_check::raft;
 
 use super::model::ModelCheck;
@@ -24,6 +25,7 @@ pub struct LogObserver {
     model: ModelCheck,
     /// After a violation, the model and the cluster have different states, and every later comparison would fail.
     has_diverged: bool,
+    holds_tickets: bool,
     /// The history's time during the current step.
     step_us: u64,
     /// Time of the next log comparison. `None` after a mismatch, which would otherwise be reported repeatedly.
@@ -34,7 +36,13 @@ impl LogObserver {
     /// Makes `world` record the entries that it applies from now on.
     pub fn new(world: &mut World) -> Self {
         world.record_applied();
-        Self { model: ModelCheck::default(), has_diverged: false, step_us: 0, next_comparison: Some(Duration::ZERO) }
+        Self {
+            model: ModelCheck::default(),
+            has_diverged: false,
+            holds_tickets: false,
+            step_us: 0,
+            next_comparison: Some(Duration::ZERO),
+        }
     }
 
     /// Checks the replies and events, and the final state of a run that has reached its end.
@@ -112,6 +120,10 @@ impl StepObserver for LogObserver {
 
     fn after_step(&mut self, world: &mut World, run_state: &RunState) {
         let at_us = std::mem::replace(&mut self.step_us, run_state.now_us());
+        if self.holds_tickets != world.holds_tickets() {
+            self.holds_tickets = !self.holds_tickets;
+            run_state.record_step("world", if self.holds_tickets { IN_MEMORY } else { IN_LOG }, Duration::ZERO);
+        }
         for applied in world.take_applied() {
             self.check(run_state, |model| model.observe(world, run_state, applied, at_us));
         }

@@ -8,6 +8,7 @@ pub mod log_checks;
 pub mod model;
 mod outbox;
 pub mod outcomes;
+pub mod renewal_interval;
 mod replicas;
 pub mod replies;
 pub mod retired_keys;

@@ -18,7 +18,7 @@ use kindred_wire::convert;
 use super::backups::{self, RestoredBackup};
 use super::outbox::{self, AppliedEntry, Outboxes};
 use super::replicas::{self, ShardLog, ShardLogs};
-use super::replies::{self, Expectation};
+use super::replies::{self, Election, Expectation};
 use crate::faults::Fault;
 use crate::summary::Violation;
 use crate::trace;
@@ -41,6 +41,7 @@ pub struct ModelCheck {
     recovered_at_us: u64,
     logs: ShardLogs,
     outboxes: Outboxes,
+    elections: Vec<Election>,
     counts: CheckerCounts,
     /// How often each command has succeeded.
     pub commands: BTreeMap<&'static str, u64>,
@@ -66,6 +67,11 @@ impl ModelCheck {
                     // The first of Raft's own entries in a term is empty, and the others change the membership.
                     if data.is_none() && self.logs[&shard].term() == Some(term) {
                         world.fire_aimed_fault(Fault::AimedAtMembership, node);
+                    }
+                    if self.logs[&shard].term() != Some(term) {
+                        let own = self.conformance.shard(shard).and_then(|real| ShardMap::of(&real.memory).ok()?);
+                        let map = own.unwrap_or_else(|| self.committed_map(world));
+                        self.elections.push(Election { at_us, shard, map });
                     }
                     let at = Position { shard, log_index, at_us };
                     let expected = data.map(|data| self.commit(world, run_state, node, at, &data));
@@ -116,7 +122,7 @@ impl ModelCheck {
     pub fn check_replies(&mut self, histories: [&[Event]; 2], expectations: &[Expectation]) -> Vec<Violation> {
         let earlier = self.earlier.iter().map(|(began_us, model)| (*began_us, model));
         let incarnations: Vec<_> = earlier.chain([(self.recovered_at_us, &self.conformance)]).collect();
-        replies::check(histories, expectations, &incarnations, &mut self.counts)
+        replies::check(histories, expectations, &incarnations, &self.elections, &mut self.counts)
     }
 
     /// A note for each session that has ended in an account whose id has this prefix.

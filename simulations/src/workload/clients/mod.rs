@@ -12,6 +12,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kindred_admission::WaitingRoom;
 use kindred_client::{Client, Error, RetryPolicy};
 use kindred_core::env::Env;
 use kindred_recorder::driver::{Connections, Driver, NodeSelector, Timing};
@@ -113,6 +114,11 @@ impl Clients {
     /// A client of one node with the role of a gateway. All other clients are operators.
     pub fn connect_as_gateway(&self, node: usize) -> Result<Client, Error> {
         self.connectors[node].connect_as_gateway(None)
+    }
+
+    /// Like [`Self::connect_as_gateway`], for a gateway whose `room` follows the node's credit.
+    pub fn connect_with_credit(&self, node: usize, room: Arc<WaitingRoom>) -> Result<Client, Error> {
+        self.connectors[node].connect_with_credit(room)
     }
 
     /// A client of one node that does not retry.

@@ -5,6 +5,7 @@
 
 mod bad_policy;
 mod budgets;
+mod credit;
 mod lone_fault;
 mod lost_writes;
 mod operator;
@@ -47,7 +48,7 @@ pub enum Drill {
     PolicyChanges,
     /// A client spends its budgets, and counts what they allow.
     Budgets,
-    /// A node gets more calls of every priority than it can serve.
+    /// A node gets more calls of every priority than it can serve, and then a crowd through gateways with credit.
     Overload,
     /// Approvals fail until a webhook announces the fault. It needs `events` and the latest cluster version.
     RefusedApprovals,
@@ -79,7 +80,7 @@ impl Drill {
             Self::Budgets => budgets::MILESTONES.to_vec(),
             Self::RefusedApprovals => refused_approvals::MILESTONES.to_vec(),
             Self::Trust => trust::MILESTONES.to_vec(),
-            Self::Overload => overload::MILESTONES.to_vec(),
+            Self::Overload => [&overload::MILESTONES[..], &credit::MILESTONES[..]].concat(),
             Self::LoneFault | Self::LostWrites => Vec::new(),
         }
     }
@@ -99,7 +100,10 @@ async fn play(clients: &Arc<Clients>, spec: &WorkloadSpec, drill: Drill) {
             Drill::Budgets => Box::pin(budgets::run(clients, spec)).await,
             Drill::RefusedApprovals => Box::pin(refused_approvals::run(clients)).await,
             Drill::Trust => Box::pin(trust::run(clients, spec)).await,
-            Drill::Overload => Box::pin(overload::run(clients, spec)).await,
+            Drill::Overload => {
+                Box::pin(overload::run(clients, spec)).await?;
+                Box::pin(credit::run(clients, spec)).await
+            }
             Drill::LoneFault | Drill::LostWrites => Ok(()),
         }
     };

@@ -16,7 +16,7 @@ use super::{DrillResult, reach};
 use crate::faults::Injection;
 use crate::trace;
 use crate::workload::clients::Clients;
-use crate::workload::run_state::WorldCommand;
+use crate::workload::run_state::{Rollout, WorldCommand};
 use crate::workload::spec::WorkloadSpec;
 
 const PAIRINGS_SHED: &str = "new_pairings_shed";
@@ -146,6 +146,8 @@ impl<'a> Overload<'a> {
         let name = actor.to_owned();
         let reply = caller.open(&device, &requester(), request_id(&clients.env)).await.ok()?;
         let displayed = DisplayedTicket::of(name, device, reply)?;
+        // After the scan, a cancellation needs the disk.
+        account.scan(&account.actor("phone"), &displayed, (&primary, node)).await;
         Some(Self { clients, caller, primary, companion, displayed })
     }
 
@@ -164,7 +166,7 @@ impl<'a> Overload<'a> {
         Shares { class, served, shed: refused_by(&["shard", "node"]), throttled: refused_by(&["incident"]) }
     }
 
-    /// Every unlink and cancellation is a write, also after the first has succeeded.
+    /// Every unlink is a write, also after the first has succeeded.
     async fn call(&self, class: Class) -> Result<(), Error> {
         let Self { clients, caller, primary, companion, displayed } = self;
         let request = request_id(&clients.env);
@@ -175,6 +177,10 @@ impl<'a> Overload<'a> {
             Class::Unlink => caller.unlink(primary, &companion.session, request).await.map(drop),
             Class::Renew => caller.renew(primary, request).await.map(drop),
             Class::InProgress => caller.cancel(&displayed.device, &displayed.ticket, request).await.map(drop),
+            // A QR ticket may stay in memory, where a slow disk does not delay it.
+            Class::NewPairing if clients.run_state.rollout() == Rollout::Finalized => {
+                caller.open_code_without_account(&clients.device(), &requester(), request).await.map(drop)
+            }
             Class::NewPairing => caller.open(&clients.device(), &requester(), request).await.map(drop),
             Class::Listing => caller.list(&primary.account).await.map(drop),
         }

@@ -124,7 +124,8 @@ impl Inspection<'_> {
         let reply = self.client.ticket_status(&ticket).await?;
         let text = format!("GetTicket returned {reply:?}");
         let when = if reply.is_stale { When::Before } else { When::During };
-        self.expect(Subject::Ticket(ticket), when, text, move |state| {
+        let state = reply.state.clone();
+        let is_match = Box::new(move |state: Option<&State>| {
             let Some(State::Ticket(pairing)) = state else { return false };
             pairing.ticket.as_ref().is_some_and(|ticket| {
                 let session = match &ticket.state {
@@ -136,6 +137,7 @@ impl Inspection<'_> {
                 is_late || (replies::has_name(&ticket.state, &reply.state) && *session == *reply.session)
             })
         });
+        self.claim(text, Claim::Ticket { id: ticket, state, when, is_match });
         Ok(())
     }
 

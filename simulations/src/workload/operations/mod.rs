@@ -14,5 +14,6 @@ pub mod request_context;
 mod side_account;
 pub mod single_attempts;
 pub mod succession;
+pub mod ticket_setting;
 pub mod tokens;
 pub mod version_gate;

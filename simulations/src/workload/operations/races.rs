@@ -25,6 +25,17 @@ impl SimAccount {
         tokio::join!(self.finish(actor, &signed, options), cancelling);
     }
 
+    /// Scans a ticket and cancels it after the delay `after`. Once the cancellation is acknowledged, no scan binds it.
+    pub async fn cancel_during_scan(&self, actor: &Actor, options: &LinkOptions, after: Duration) {
+        let Some(displayed) = self.open(options.companion_at).await else { return };
+        let cancelling = async {
+            tokio::time::sleep(after).await;
+            self.cancel(&displayed.name, (&displayed.device, &displayed.ticket), options.companion_at).await;
+        };
+        let primary = self.primary();
+        tokio::join!(self.scan(actor, &displayed, (&primary, options.primary_at)), cancelling);
+    }
+
     /// Cancels a ticket as the companion `name`.
     pub async fn cancel(&self, name: &str, (device, ticket): (&Device, &TicketId), node: usize) {
         let companion = Actor::new(format!("{name} gives up"));

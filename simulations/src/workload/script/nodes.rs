@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use kindred_core::cluster::settings::IN_LOG;
 use kindred_core::limits::VOTERS_DEFAULT;
 use kindred_recorder::driver::{Actor, Reply, Route};
 use kindred_wire::pb::admin::v1::{GetTopologyReply, NodeState, ShardStanding, Survival};
@@ -11,6 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::steps::{Step, Verb};
 use super::{ScriptRunner, outcome, status};
 use crate::trace;
+use crate::workload::operations::ticket_setting;
 use crate::workload::run_state::{RunState, WorldCommand};
 
 /// How long to wait for a topology change, in simulated time, if the step sets no timeout.
@@ -46,6 +48,12 @@ impl ScriptRunner<'_> {
                     caller.client.set_region_policy(region, Survival::Zone, VOTERS_DEFAULT.into()).await
                 });
                 return status(result.await);
+            }
+            Verb::LogTickets => {
+                let result = ticket_setting::set(self.clients, step.through, IN_LOG).await;
+                // Every node must have read the setting.
+                sleep(3 * POLL_INTERVAL).await;
+                return status(result);
             }
             Verb::ClusterVersion => {
                 let actor = operator();

@@ -86,6 +86,8 @@ pub enum Verb {
     VoteAtHome,
     /// Destroys all nodes except `at` and recovers the cluster from it.
     Recover,
+    /// Makes the cluster write every new ticket to its log.
+    LogTickets,
     /// Returns the cluster version.
     ClusterVersion,
     Fault,
@@ -105,6 +107,7 @@ impl Verb {
                 | Self::Retire
                 | Self::Settle
                 | Self::VoteAtHome
+                | Self::LogTickets
                 | Self::Recover
                 | Self::ClusterVersion
         )

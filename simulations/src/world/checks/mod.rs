@@ -5,6 +5,7 @@
 mod added_regions;
 mod assignment_changes;
 pub(super) mod cluster_version;
+mod consensus;
 mod deletions;
 mod directory;
 mod early_elections;
@@ -28,11 +29,13 @@ use crate::world::World;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The rules whose cases are counted.
-const COUNTED: [&str; 15] = [
+const COUNTED: [&str; 17] = [
     added_regions::RULE,
     assignment_changes::RULE,
     "assignments_unstable",
     "cluster_version",
+    consensus::LEASE_RULE,
+    consensus::READ_RULE,
     directory::RULE,
     "divergence_undetected",
     "early_election",
@@ -50,6 +53,7 @@ const COUNTED: [&str; 15] = [
 pub(super) struct Checks {
     added_regions: added_regions::AddedRegions,
     assignment_changes: assignment_changes::AssignmentChanges,
+    pub(super) consensus: consensus::Consensus,
     counts: CheckerCounts,
     pub(super) repairs: repairs::Repairs,
     pub(super) failures: unexplained::Failures,
@@ -81,6 +85,7 @@ impl World {
         if self.has_disturbing_fault() || self.member_nodes().any(|sim_node| !sim_node.is_up()) {
             self.end_calm();
         }
+        self.check_consensus();
         self.check_deletions();
         if self.elapsed() < self.checks.next_poll {
             return;

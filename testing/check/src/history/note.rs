@@ -97,7 +97,7 @@ pub enum Note {
         session: String,
         reason: String,
     },
-    /// All tickets that a replica stores, read from its disk at the end of the run.
+    /// All tickets that a replica has on its disk or in memory at the end of the run.
     Tickets {
         shard: u32,
         node: String,

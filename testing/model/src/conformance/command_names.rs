@@ -35,7 +35,7 @@ commands! {
     Claim ConfirmClaim Register SetLimit Open Scan Approve Deny Cancel Expire Settle Link DecideTicket Unlink
     UnlinkOthers Revoke Lock Pin RotateDeviceKey ReplacePrimary Delete MarkDeleted Tick AckEffects ScanCode AttachCode
     HoldCode DetachCode Install Touch Sweep Connect MoveHome Suspend Lift ReportHandoffs SignOutPrimary SaveWebhook
-    HoldEvents RevokeAccess RevokeUnclaimed Join SetName;
+    HoldEvents RevokeAccess RevokeUnclaimed Join SetName StoreTicket;
 
     AccountRecovery(step in Command::AccountRecovery { step, .. }): AccountRecoveryStep {
         Start Complete Cancel Approve StartAfterLogin

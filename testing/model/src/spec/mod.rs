@@ -163,6 +163,7 @@ impl Model {
             C::Install { bundle, claim, .. } => self.account(&bundle.account.id).import(step, bundle, *claim),
 
             C::Open { ticket, .. } => self.pairing(ticket).open(step),
+            C::StoreTicket(ticket) => self.pairing(&ticket.id).store(step, ticket),
             C::Scan { ticket, scan } => self.pairing(ticket).scan(step, scan),
             C::ScanCode { ticket, scan, is_correct, .. } => self.pairing(ticket).type_code(step, scan, *is_correct),
             C::Approve { ticket, approval, envelope, number, session_lifetime_ms } =>

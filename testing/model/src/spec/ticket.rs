@@ -16,7 +16,7 @@ use kindred_core::state_machine::outcome::{Outcome, Reply};
 
 use super::lifetime::{require_lifetime, shorter};
 use super::time::{DAY_MS, Retention};
-use super::{Model, Replies, Step, Subject, hashes, require};
+use super::{Model, Replies, Step, StoredReply, Subject, hashes, require};
 
 // The rules of a ticket that was opened at cluster version 1, and so has no terms.
 const QR_TTL_MS: u64 = 160_000;
@@ -70,6 +70,19 @@ impl Pairing {
             replies: step.is_compact.then_some(TicketReplies { inline: Vec::new(), has_overflow: false }),
         });
         self.reply()
+    }
+
+    /// A ticket from the leader's memory keeps its state, deadline and replies, and replaces no stored one (I57).
+    pub(super) fn store(&mut self, step: &Step<'_>, held: &Ticket) -> Reply {
+        if self.ticket.is_none() {
+            let since = Retention(step.now());
+            let reply = StoredReply { reply: Ok(Outcome::Done), log_index: step.log_index, since };
+            self.replies.extend(held.replies.iter().flat_map(|it| &it.inline).map(|it| (it.request, reply.clone())));
+            let opened_at_ms = held.opened_at_ms.min(step.now());
+            self.ticket = Some(Ticket { opened_at_ms, replies: Some(TicketReplies::default()), ..held.clone() });
+            self.retention = Retention(step.now() + ABANDONED_KEPT_MS);
+        }
+        Ok(Outcome::Done)
     }
 
     pub(super) fn scan(&mut self, step: &Step<'_>, scan: &Scan) -> Reply {

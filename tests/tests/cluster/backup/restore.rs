@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::seaweedfs::SeaweedFs;
 use super::{Backups, destroy, text};
-use crate::support::{TestAccount, json_output, restart_all, start_with_users, temp_dir, wait_for};
+use crate::support::{TestAccount, ctl, json_output, restart_all, start_with_users, temp_dir, wait_for};
 
 #[tokio::test]
 async fn devices_and_a_gateway_continue_after_a_restore_from_a_directory() {
@@ -39,6 +39,10 @@ async fn save_destroy_and_restore(backups: &Backups) {
     let ended_token = token(&client, &users, &ended).await;
     let gateway = Gateway::start(&client, &kindred_client::env::real(), Options::default()).unwrap();
     wait_verdict(&gateway, &ended_token, |verdict| matches!(verdict, Verdict::Valid(_))).await;
+
+    wait_renewal_interval(&client, &users, &kept, 60).await;
+    ctl(&cluster, &["setting", "set", "tokens.renewal_interval", "30m"]).await.unwrap().unwrap();
+    wait_renewal_interval(&client, &users, &kept, 30).await;
 
     let first = backups.save(&cluster, &[]).await;
     let (saved, before_save) = save_under_load(backups, &cluster, &client, &users, &["--keep", "1"]).await;
@@ -76,6 +80,7 @@ async fn save_destroy_and_restore(backups: &Backups) {
     .await;
     assert!(matches!(gateway.check(&kept_token), Verdict::Valid(_)));
     assert!(matches!(gateway.check(&ended_token), Verdict::SignedOut(_)));
+    wait_renewal_interval(&client, &users, &kept, 30).await;
     let renewed = token(&client, &users, &kept).await;
     wait_verdict(&gateway, &renewed, |verdict| matches!(verdict, Verdict::Valid(_))).await;
     client.renew_token_with_previous(&late, Audience::Edge, &late_token, || 0, users.request_id()).await.unwrap();
@@ -170,6 +175,15 @@ async fn an_init_container_restores_once_and_a_second_restore_reuses_no_incarnat
         assert_eq!(init(0, &again)["skipped"], "already_restored");
         let third = json_output(&backups.restore(&configs[1], &["--accept-loss", &id]))["new_incarnation"].as_u64();
         assert!(first < second && Some(second) < third, "{first} {second} {third:?}");
+    })
+    .await;
+}
+
+async fn wait_renewal_interval(client: &Client, users: &TestUsers, device: &LinkedDevice, minutes: u64) {
+    wait_for(&format!("a token that is due in about {minutes} minutes"), async || {
+        let reply = client.renew_token(device, Audience::Edge, || 0, users.request_id()).await.unwrap();
+        let ms = reply.token.unwrap().renew_after_ms;
+        if (48_000 * minutes..=72_000 * minutes).contains(&ms) { Ok(()) } else { Err(format!("{ms} ms")) }
     })
     .await;
 }

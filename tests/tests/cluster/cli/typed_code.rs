@@ -1,9 +1,11 @@
-//! Pairing by typed code through the CLI.
+//! Pairing through the CLI: by typed code, and by QR code while a node stops.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::time::Duration;
 
+use kindred_cli::launcher::Signal;
 use kindred_tests::{Cluster, Options, kindred, run_test};
 use serde_json::Value;
 
@@ -145,6 +147,35 @@ async fn typed_code_links_only_with_the_matching_number_and_survives_newer_codes
         })
         .await
         .unwrap();
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn qr_code_survives_a_shutdown_and_is_replaced_after_a_crash() {
+    run_test(async {
+        let mut cluster = Cluster::start(Options::default()).await.unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let cli = Cli { dir: dir.path(), address: addresses(&cluster), tls: cluster.tls_dir() };
+        assert_eq!(cli.phone(&["register", "ann"]).0, 0);
+        for (keys, signal) in [("kept.json", Signal::TERM), ("lost.json", Signal::KILL)] {
+            cluster.wait_serving().await.unwrap();
+            cluster.wait_home_leader(0).await.unwrap();
+            let mut companion = cli.follow(&["companion", "--keys", keys]);
+            let mut offer = companion.next("offered");
+            cluster.nodes[0].signal(signal).unwrap();
+            cluster.nodes[0].wait_exit(Duration::from_secs(30)).await.unwrap();
+            if signal == Signal::KILL {
+                offer = companion.next("offered");
+            }
+            let qr = offer["qr"].as_str().unwrap();
+            let (exit, scanned) = cli.phone(&["scan", qr]);
+            assert_eq!(exit, 0, "{scanned}");
+            let (exit, linked) = cli.phone(&["approve", qr]);
+            assert_eq!(exit, 0, "{linked}");
+            assert!(companion.child.0.wait().unwrap().success());
+            cluster.nodes[0].spawn().unwrap();
+        }
     })
     .await;
 }

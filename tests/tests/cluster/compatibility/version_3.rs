@@ -73,7 +73,9 @@ async fn released_data_directories_open() {
         assert_eq!(fixtures.json(&dev, "phone --keys grace.json recover grace")["status"], "recovered");
         assert_eq!(receiver.wait(1, |event| event["data"]["account"] == "grace").await[0]["data"]["sequence"], 3);
 
+        fixtures.assert_refused(&dev, "ctl setting set tokens.renewal_interval 1h", "kindred ctl upgrade finalize");
         fixtures.json(&dev, "ctl upgrade finalize");
+        assert_keeps_renewal_interval(&fixtures, &dev);
         assert_eq!(fixtures.json(&dev, "ctl webhook refused dev"), json!({ "events": [] }));
         dev.stop().await.unwrap();
     })
@@ -87,7 +89,13 @@ async fn released_backups_are_restored() {
         let fixtures = Fixtures::copy(RELEASE);
         let dev = start_restored(&fixtures, "per-shard", 3).await;
         read_events(&dev, json!({ "since_ms": 0 }), &fixtures.answers("delivered")).await;
+        assert_keeps_renewal_interval(&fixtures, &dev);
         dev.stop().await.unwrap();
     })
     .await;
+}
+
+fn assert_keeps_renewal_interval(fixtures: &Fixtures, dev: &DevCluster) {
+    let token = fixtures.json(dev, "token --keys devices/alice-tablet.json");
+    assert!((8 * 60_000..=12 * 60_000).contains(&token["renew_after_ms"].as_u64().unwrap()), "{token}");
 }

@@ -149,7 +149,7 @@ async fn gateway_moves_to_an_address_that_is_added_while_it_runs() {
 
         let streams = async || {
             let text = get(&site.node.operations, "/metrics").await.unwrap().1;
-            ["Revocations/Watch", "Watches/Multiplex"].map(|method| {
+            ["Revocations/Watch", "Watches/Relay"].map(|method| {
                 let labels = format!(r#"method="kindred.edge.v1.{method}",role="gateway""#);
                 metric(&text, "kindred_frontend_call_seconds_count", &labels).unwrap()
             })

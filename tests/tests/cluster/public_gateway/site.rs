@@ -1,6 +1,6 @@
 //! A one-node cluster and its gateways.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
@@ -98,15 +98,8 @@ impl Site {
         self.spawn_gateway(self.command(flags)).await
     }
 
-    pub async fn spawn_gateway(&self, mut command: Command) -> Gateway {
-        let [address, operations] = addresses();
-        let log = self.path(&format!("{}.log", address.replace(':', "-")));
-        command.args(["--listen", &address]).env("KINDRED_GATEWAY_LISTEN_OPERATIONS", &operations);
-        command.args(["--log", "info,kindred_gateway=trace"]).stderr(std::fs::File::create(&log).unwrap());
-        let process = KillOnDrop(command.stdin(Stdio::piped()).spawn().unwrap());
-        let gateway = Gateway { address, operations, process, log };
-        wait_ready(&gateway.operations).await.unwrap();
-        gateway
+    pub async fn spawn_gateway(&self, command: Command) -> Gateway {
+        Gateway::spawn(command, self.dir.path()).await
     }
 
     /// The message with which a gateway with these `flags` refuses to start.
@@ -140,6 +133,18 @@ pub struct Gateway {
 }
 
 impl Gateway {
+    /// Starts a gateway that logs into `dir`, and waits until it is ready.
+    pub async fn spawn(mut command: Command, dir: &Path) -> Self {
+        let [address, operations] = addresses();
+        let log = dir.join(format!("{}.log", address.replace(':', "-")));
+        command.args(["--listen", &address]).env("KINDRED_GATEWAY_LISTEN_OPERATIONS", &operations);
+        command.args(["--log", "info,kindred_gateway=trace"]).stderr(std::fs::File::create(&log).unwrap());
+        let process = KillOnDrop(command.stdin(Stdio::piped()).spawn().unwrap());
+        let gateway = Self { address, operations, process, log };
+        wait_ready(&gateway.operations).await.unwrap();
+        gateway
+    }
+
     pub fn browser(&self) -> Browser {
         Browser::new(&self.address)
     }

@@ -21,6 +21,8 @@ use super::site::Site;
 use crate::support::wait_for;
 
 const MULTIPLEX: &str = "kindred.edge.v1.Watches/Multiplex";
+const RELAY: &str = "kindred.edge.v1.Watches/Relay";
+const VALIDATE: &str = "kindred.session.v1.Session/Validate";
 const FALLBACK: &str = "node cannot multiplex watches";
 
 /// How often gateways have called the node's `method`.
@@ -59,7 +61,8 @@ async fn watches_share_one_stream_to_the_node() {
         for watch in &mut watches {
             assert_eq!([next_change(watch).await, next_change(watch).await], [2, 3]);
         }
-        assert_eq!(calls(&site, MULTIPLEX).await, 1.0);
+        assert_eq!(calls(&site, RELAY).await, 1.0);
+        assert_eq!(calls(&site, VALIDATE).await, 0.0);
         assert!(!gateway.log().contains(FALLBACK), "{}", gateway.log());
 
         // The node counts each watch as a call, also one that it refuses.
@@ -79,8 +82,8 @@ async fn a_watch_outlasts_the_connections_to_its_node_and_misses_no_change_or_he
         let mut phone = site.register("ann").await;
         let mut watch = gateway.browser().bearer(&site.token(&phone).await).watch(&phone, 1).await.unwrap();
         for version in [2, 3] {
-            let before = calls(&site, MULTIPLEX).await;
-            let has_moved = async || (calls(&site, MULTIPLEX).await > before).then_some(()).ok_or_else(String::new);
+            let before = calls(&site, RELAY).await;
+            let has_moved = async || (calls(&site, RELAY).await > before).then_some(()).ok_or_else(String::new);
             wait_for("a new stream", has_moved).await;
             site.link(&mut phone).await;
             assert_eq!(next_change(&mut watch).await, version);
@@ -115,11 +118,11 @@ async fn a_caller_that_asks_for_no_records_gets_none_but_loses_its_watch_with_it
     .await;
 }
 
-/// Relays calls to a plaintext `node`, but lacks `Multiplex`, as earlier releases do. Returns its address.
-async fn node_without_multiplexing(node: &str) -> String {
+/// Relays calls to a plaintext `node`, but lacks `methods`, as earlier releases do. Returns its address.
+async fn node_without(methods: &'static [&str], node: &str) -> String {
     let channel = kindred_wire::net::channel(std::sync::Arc::new(kindred_wire::net::Tcp), node).unwrap();
     let service = tower::service_fn(move |request: http::Request<hyper::body::Incoming>| {
-        match request.uri().path().ends_with(MULTIPLEX) {
+        match methods.iter().any(|method| request.uri().path().ends_with(method)) {
             true => futures::future::Either::Left(ready(Ok(Status::unimplemented("no such method").into_http()))),
             false => futures::future::Either::Right(channel.clone().oneshot(request.map(tonic::body::Body::new))),
         }
@@ -140,7 +143,7 @@ async fn node_without_multiplexing(node: &str) -> String {
 async fn a_node_without_multiplexing_gets_one_call_per_watch() {
     run_test(async {
         let site = Site::start_unprotected().await;
-        let node = node_without_multiplexing(&site.node.gateway).await;
+        let node = node_without(&[RELAY, MULTIPLEX], &site.node.gateway).await;
         let gateway = site.gateway(&format!("--open-registration --address {node}")).await;
         let mut phone = site.register("ann").await;
         let browser = gateway.browser().bearer(&site.token(&phone).await);
@@ -149,6 +152,24 @@ async fn a_node_without_multiplexing_gets_one_call_per_watch() {
         gateway.wait_logged(FALLBACK).await;
         assert_eq!(gateway.log().matches(FALLBACK).count(), 1, "{}", gateway.log());
         assert!(!gateway.log().contains("node failed"), "{}", gateway.log());
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_node_that_only_multiplexes_gets_a_validation_before_each_watch() {
+    run_test(async {
+        let site = Site::start_unprotected().await;
+        let node = node_without(&[RELAY], &site.node.gateway).await;
+        let gateway = site.gateway(&format!("--open-registration --address {node}")).await;
+        let mut phone = site.register("ann").await;
+        assert_sign_out_arrives(&site, &gateway, &mut phone).await;
+        let laptop = site.link(&mut phone).await;
+        let browser = gateway.browser().bearer(&site.token(&laptop).await);
+        browser.client().unlink(&phone, &laptop.session, site.users.request_id()).await.unwrap();
+        assert_eq!(refusal(browser.watch(&phone, 1).await), "SIGNED_OUT");
+        gateway.wait_logged("node cannot leave heartbeats to the gateway").await;
+        assert!(!gateway.log().contains(FALLBACK) && !gateway.log().contains("node failed"), "{}", gateway.log());
     })
     .await;
 }

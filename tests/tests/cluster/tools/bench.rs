@@ -129,6 +129,7 @@ fn fleet_bench_reports_every_phase() {
     for cost in ["device_cpu_us_per_s", "device_memory_kib", "renewal_cpu_us", "pairing_cpu_us", "page_cpu_us_per_s"] {
         assert!(figures[cost].is_f64(), "{cost}: {figures}");
     }
+    assert!(figures["page_open_log_entries"].is_f64() && figures["restart_pairing_ratio"].is_f64(), "{figures}");
     for figure in ["load_cores_gateway", "delivery_p99_ms", "pairing_p99_ms", "restart_return_s"] {
         assert!(figures[figure].as_f64() > Some(0.0), "{figure}: {figures}");
     }
@@ -138,6 +139,27 @@ fn fleet_bench_reports_every_phase() {
 fn fleet_bench_pairs_with_the_calls_of_the_previous_sdk() {
     let figures = fleet("--only pairing --sdk 0.2");
     assert!(figures["pairing_cpu_us"].is_f64(), "{figures}");
+}
+
+/// The storm unlinks the same browsers as the phases before it, so it fails unless it starts from the imported data.
+#[test]
+fn fleet_bench_reports_the_steady_cost_faults_and_a_storm() {
+    let has_two_processors = std::thread::available_parallelism().unwrap().get() > 1;
+    let storm = if has_two_processors { ",gateway-storm" } else { "" };
+    let figures = fleet(&format!(
+        "--only steady,drain,hang{storm} --stored-accounts 500 --steady-devices 1000 --factor 2 --backlog-seconds 120"
+    ));
+    assert!(figures["steady_cores_per_million"].is_f64(), "{figures}");
+    assert_eq!(figures["steady_connection_age_s"], 36_000.0, "from the gateway's help: {figures}");
+    for figure in
+        ["steady_renewal_interval_s", "steady_reconnect_calls", "drain_offline_max_ms", "hang_delivery_max_ms"]
+    {
+        assert!(figures[figure].as_f64() > Some(0.0), "{figure}: {figures}");
+    }
+    if has_two_processors {
+        assert_eq!(figures["gateway_storm_served_share"], 1.0, "{figures}");
+        assert!(figures["gateway_storm_unlink_ratio"].as_f64() > Some(0.0), "{figures}");
+    }
 }
 
 #[test]

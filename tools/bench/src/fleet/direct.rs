@@ -26,7 +26,7 @@ pub(super) async fn saturation(
     round: &mut Round,
 ) -> anyhow::Result<()> {
     let mut rates = Vec::new();
-    for (figure, shards) in [(Figure::SaturationOneShard, 1), (Figure::SaturationAllShards, args.shards)] {
+    for (figure, shards) in [(Figure::SaturationOneShard, 1), (Figure::SaturationAllShards, args.scale.shards)] {
         let harness = Harness::start(env, local, &format!("{name}-{}", figure.key()), HOMES, shards).await?;
         let before = harness.wait_caught_up().await?;
         let stats = harness.pairings(local.batch_size(), &Pace::Closed(IN_FLIGHT)).await?.stats;
@@ -40,7 +40,7 @@ pub(super) async fn saturation(
     Ok(())
 }
 
-/// Runs `kindred bench overload` as a child process, because it confines its process to some of the processors.
+/// Runs `kindred bench overload` as a child process, and reads its report.
 pub(super) async fn storm(args: &Args, local: &ClusterArgs, name: &str, round: &mut Round) -> anyhow::Result<()> {
     let mut command = tokio::process::Command::new(std::env::current_exe()?);
     // The executable holds all tools, and its name selects one.
@@ -48,6 +48,7 @@ pub(super) async fn storm(args: &Args, local: &ClusterArgs, name: &str, round: &
     command.args(["overload", "--admission=on", "--output=json", "--server"]).arg(local.binary()?);
     command.args([format!("--seconds={}", args.seconds), format!("--phase={}", args.seconds)]);
     command.args([format!("--round={}", local.batch_size()), format!("--log={}", local.log)]);
+    command.arg(format!("--factor={}", args.scale.factor));
     command.args(local.threads.map(|threads| format!("--threads={threads}")));
     command.args(local.plaintext.then_some("--plaintext"));
     if let Some(data) = &local.data {

@@ -4,13 +4,15 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use kindred_cli::certificates::self_signed::SelfSigned;
-use kindred_cli::launcher::free_ports;
+use kindred_cli::launcher::{self, free_ports};
 use kindred_cli::output::Exit;
 use kindred_cli::process::open_files;
+use kindred_core::id::hex;
 use tokio::net::TcpStream;
 
-use super::args::{Args, Phase};
+use super::args::Args;
 use super::transport::Endpoint;
 use crate::compare::peers::process::{Server, poll_until};
 use crate::harness::{ClusterArgs, Harness};
@@ -24,17 +26,29 @@ const HEADROOM: usize = 1_024;
 const REQUESTS_MIN: usize = 8_192;
 /// The gateway reserves an open file for about this many of `--max-requests`, for its connections to the three nodes.
 const REQUESTS_PER_FILE: usize = 25;
+/// The longest life of a connection in releases that have no flag for it.
+const FIXED_CONNECTION_AGE: Duration = Duration::from_secs(3_600);
+/// The chart's `--max-drain-time`.
+const DRAIN_TIME: &str = "120s";
 
 pub(super) struct Gateway {
     pub(super) server: Server,
     pub(super) endpoint: Rc<Endpoint>,
-    address: SocketAddr,
+    /// The default of `--max-connection-age`, if the build has that flag.
+    connection_age_max: Option<Duration>,
 }
 
 impl Gateway {
     pub(super) async fn start(args: &Args, local: &ClusterArgs, harness: &Harness<'_>) -> anyhow::Result<Self> {
         let cluster = &harness.cluster;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_ports(1)?[0]));
+        let help = launcher::command(&local.binary()?, None).args(["gateway", "--help"]).output();
+        let help = String::from_utf8(help.context("run `kindred gateway --help`")?.stdout)?;
+        let connection_age_max = default_duration(&help, "--max-connection-age")?;
+        let nonce_key = cluster.root.join("dpop-nonce-key");
+        if !nonce_key.exists() {
+            std::fs::write(&nonce_key, hex(&harness.fixtures.env.random::<32>())).context("write the nonce key")?;
+        }
         let mut flags = vec![
             "gateway".to_owned(),
             "--open-registration".to_owned(),
@@ -47,6 +61,9 @@ impl Gateway {
             format!("--max-requests={}", requests_max(args)),
             format!("--log={}", local.log),
         ];
+        for (flag, value) in [("--dpop-nonce-key", &*nonce_key.to_string_lossy()), ("--max-drain-time", DRAIN_TIME)] {
+            flags.extend(help.contains(flag).then(|| format!("{flag}={value}")));
+        }
         let endpoint = if args.public_plaintext {
             Endpoint::plaintext(address)
         } else {
@@ -57,9 +74,19 @@ impl Gateway {
             Endpoint::tls(address, &certificate, &key)?
         };
         let server = Server::start("the gateway", &local.binary()?, flags, cluster.root.join("gateway.log"), None)?;
-        let mut gateway = Self { server, endpoint: Rc::new(endpoint), address };
+        let mut gateway = Self { server, endpoint: Rc::new(endpoint), connection_age_max };
         gateway.wait_listening().await?;
         Ok(gateway)
+    }
+
+    /// Connections end at random in the last third of their longest life.
+    pub(super) fn mean_connection_age(&self) -> Duration {
+        self.connection_age_max.unwrap_or(FIXED_CONNECTION_AGE) * 5 / 6
+    }
+
+    /// Whether a watch may start with a DPoP nonce that is hours old. This came with the long-lived connections.
+    pub(super) fn accepts_old_nonces(&self) -> bool {
+        self.connection_age_max.is_some()
     }
 
     /// Kills the process, starts it again, and returns when it listens.
@@ -69,16 +96,30 @@ impl Gateway {
         self.wait_listening().await
     }
 
+    /// Sends new connections to `next`. Returns the previous process, which keeps its connections.
+    pub(super) fn replace(&mut self, next: Self) -> Server {
+        self.endpoint.address.set(next.endpoint.address.get());
+        std::mem::replace(&mut self.server, next.server)
+    }
+
     async fn wait_listening(&mut self) -> anyhow::Result<()> {
         let is_decided = async || {
             if self.server.is_running() {
-                TcpStream::connect(self.address).await?;
+                TcpStream::connect(self.endpoint.address.get()).await?;
             }
             Ok(())
         };
         poll_until("the gateway to listen", START_TIMEOUT, is_decided).await?;
         self.server.check()
     }
+}
+
+/// Reads a flag's default from a help text. Returns `None` if there is no such flag.
+fn default_duration(help: &str, flag: &str) -> anyhow::Result<Option<Duration>> {
+    let Some((_, entry)) = help.split_once(&format!("{flag} <")) else { return Ok(None) };
+    let default = entry.split_once("[default: ").and_then(|(_, rest)| rest.split(']').next()).unwrap_or_default();
+    let duration = kindred_cli::duration::parse(default, Duration::from_secs(1)).map_err(anyhow::Error::msg);
+    duration.map(Some).with_context(|| format!("read the default of the gateway's {flag}"))
 }
 
 fn connections_max(args: &Args) -> usize {
@@ -94,7 +135,7 @@ pub(super) fn check_open_files(args: &Args) -> anyhow::Result<()> {
     let connections = connections_max(args);
     let reserved = requests_max(args) / REQUESTS_PER_FILE + 128;
     let mut fitted = connections;
-    if args.has_any(&Phase::WITH_FLEET) && open_files::fit(reserved, &mut [("connections", &mut fitted)])?.is_some() {
+    if args.has_gateway() && open_files::fit(reserved, &mut [("connections", &mut fitted)])?.is_some() {
         return Err(Exit::usage(format!(
             "the limit on open files is too low for {connections} connections; lower --devices, raise \
              --devices-per-connection, or raise the hard limit (`ulimit -Hn`) to {}",
@@ -102,4 +143,17 @@ pub(super) fn check_open_files(args: &Args) -> anyhow::Result<()> {
         )));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_default_is_read_from_the_flags_own_entry() {
+        let help = "--a <N>\n Below --age [default: 3]\n--age <DURATION>\n [env: AGE=]\n [default: 2h]\n--b <N>";
+        assert_eq!(default_duration(help, "--age").unwrap(), Some(Duration::from_secs(7_200)));
+        assert_eq!(default_duration(help, "--other").unwrap(), None);
+        assert!(default_duration(help, "--b").is_err());
+    }
 }

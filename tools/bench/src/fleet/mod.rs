@@ -4,19 +4,22 @@
 //! ```text
 //!   devices (sdk) ─► gRPC-Web, HTTP/2, TLS ─► kindred gateway ─► mutual TLS ─► three nodes in one region
 //!
-//!   one round:  import ─► empty ─► connect ─► idle ─► renewal ─► pairing ─► pages ─► unlink ─► restart
+//!   one round:  empty ─► connect ─► idle ─► steady ─► renewal ─► pairing ─► pages
+//!               ─► unlink ─► restart ─► drain ─► hang, and after a new start: gateway-storm
 //! ```
 //!
 //! Device keys are P-256, DPoP is required, and admission control is on. Nodes and gateway have their default settings,
-//! except that the gateway's limits on connections and streams fit the fleet. Each account has a phone and a browser.
-//! Both are connected, from addresses in different /24 networks.
+//! except that the gateway's limits on connections and streams fit the fleet, and that it has the chart's drain time
+//! and a key for DPoP nonces. Each account has a phone and a browser. Both are connected, from addresses in different
+//! /24 networks.
 //!
 //! # Method
 //!
-//! - **Rounds.** Every round starts each system anew and alone. The order is reversed in every second round.
-//! - **Calls.** Each build is driven with the calls of its own TypeScript SDK: this one with those of release 0.3, and
-//!   the baseline with those of 0.2. With `--sdk 0.2` both get the same calls, which isolates the servers' share of a
-//!   difference.
+//! - **Rounds.** Each build imports its accounts once. Every round starts each system alone, on a copy of that data.
+//!   The order is reversed in every second round.
+//! - **Calls.** Each build is driven with the calls of its own TypeScript SDK. If `--sdk` names the baseline's, both
+//!   get the same calls, which isolates the servers' share of a difference.
+//! - **The steady cost** has its method in `phases/steady.rs`, and **the storm** through the gateway in `storm/mod.rs`.
 //! - **Idle devices** cost what the servers use with them, minus what they use with the same accounts and no device.
 //!   Nothing renews meanwhile. The nodes' background load varies by a few milliseconds per second, so a cost of a few
 //!   microseconds per device shows only with tens of thousands of devices.
@@ -35,6 +38,9 @@
 //!   ready again. Unlinks and pairings begin when the new gateway listens, and go on until all devices are back, but
 //!   for one phase at most. The fleet shares one thread, so its watches start a few at a time. A browser that is
 //!   being unlinked skips that queue, but not the gateway's. Its latency is thus a lower bound.
+//! - **The drain** starts a second gateway, sends all new connections there, and gives the first one SIGTERM. A device
+//!   is offline from the end of its watch until the next one has opened.
+//! - **The hang** gives SIGSTOP to the node that the gateway prefers, and starts `--unlinks` unlinks at that moment.
 //! - **Checks.** Each unlinked browser must get its own tombstone, no other device may get one, and no watch may skip a
 //!   version. Devices retry as the SDK does. The report lists every retry, and every call that SDK 0.3 made because a
 //!   reply lacked what it needed.
@@ -50,15 +56,20 @@
 //! resume a watch. Redis Pub/Sub stores nothing, so a subscriber that is away misses the message.
 
 mod args;
+mod cluster;
 mod direct;
 mod gateway;
 mod meter;
+mod network;
 mod peers;
 mod phases;
 mod population;
 mod report;
 mod sdk;
+mod storm;
 mod transport;
+
+use std::collections::BTreeMap;
 
 use kindred_cli::output::{self, Exit, Output};
 use kindred_core::env::Env;
@@ -66,8 +77,10 @@ use tokio::task::LocalSet;
 
 pub(super) use self::args::Args;
 use self::args::{Phase, System};
+use self::cluster::StoredCluster;
 use self::report::{Report, Round};
-use crate::harness::{ClusterArgs, print_status};
+use crate::harness::print_status;
+use crate::loadgen::affinity::CpuSplit;
 use crate::page;
 
 pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
@@ -75,14 +88,19 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     let env = kindred_client::env::real();
     peers::check_installed(&systems)?;
     gateway::check_open_files(args)?;
+    if args.has(Phase::GatewayStorm) {
+        CpuSplit::new()?;
+    }
     args.save.iter().try_for_each(|file| page::check_destination(file))?;
     let mut report = Report::new(args, &env)?;
+    let mut clusters = BTreeMap::new();
     for number in 1..=args.rounds {
         for system in systems.iter().copied() {
             print_status(&format!("round {number} of {}: {}", args.rounds, system.name()));
             let name = format!("fleet-{}-{number}", system.name().to_lowercase());
             let mut round = Round::default();
-            if let Err(error) = Box::pin(measure(args, &env, system, &name, &mut round)).await {
+            let cluster = clusters.entry(system).or_default();
+            if let Err(error) = Box::pin(measure(args, &env, system, &name, cluster, &mut round)).await {
                 round.fail(format!("{error:#}"));
             }
             report.add(system, round);
@@ -100,22 +118,35 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     }
 }
 
-/// Runs one system's round. `name` is its subdirectory of `--data`.
-async fn measure(args: &Args, env: &Env, system: System, name: &str, round: &mut Round) -> anyhow::Result<()> {
-    let (server, sdk) = match system {
-        System::Kindred => (args.local.server.clone(), args.sdk),
-        System::Baseline => (args.baseline.clone(), args.baseline_sdk),
-        System::Etcd | System::Redis => return with_tasks(peers::measure(args, system, name, round)).await,
-    };
-    let local = ClusterArgs { server, ..args.local.clone() };
-    if args.has_any(&Phase::WITH_FLEET) {
-        with_tasks(phases::measure(args, env, &local, sdk, name, round)).await?;
+/// Runs one system's round. `name` is its subdirectory of `--data`. The first round fills `cluster` for the later ones.
+async fn measure<'a>(
+    args: &Args,
+    env: &'a Env,
+    system: System,
+    name: &str,
+    cluster: &mut Option<StoredCluster<'a>>,
+    round: &mut Round,
+) -> anyhow::Result<()> {
+    if matches!(system, System::Etcd | System::Redis) {
+        return with_tasks(peers::measure(args, system, name, round)).await;
+    }
+    let build = args.build(system)?;
+    if args.has_gateway() && cluster.is_none() {
+        *cluster = Some(StoredCluster::import(args, env, &build.local, name).await?);
+    }
+    if let Some(cluster) = cluster.as_mut().filter(|_| args.has_fleet()) {
+        let result = with_tasks(Box::pin(phases::measure(args, &build, cluster, round))).await;
+        cluster.stop().and(result)?;
+    }
+    if let Some(cluster) = cluster.as_mut().filter(|_| args.has(Phase::GatewayStorm)) {
+        let result = with_tasks(Box::pin(storm::measure(args, &build, cluster, round))).await;
+        cluster.stop().and(result)?;
     }
     if args.has(Phase::Saturation) {
-        direct::saturation(args, env, &local, name, round).await?;
+        direct::saturation(args, env, &build.local, name, round).await?;
     }
     if args.has(Phase::Storm) {
-        direct::storm(args, &local, name, round).await?;
+        direct::storm(args, &build.local, name, round).await?;
     }
     Ok(())
 }

@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 
 use super::args::{Args, Phase, System};
 use super::meter::{Meter, arrivals};
-use super::population::address;
+use super::network::address;
 use super::report::{Figure, Round};
 use super::transport::{Connection, Endpoint};
 use crate::compare::peers::etcd::{Etcd, proto};
@@ -51,7 +51,7 @@ pub(super) async fn measure(args: &Args, system: System, name: &str, round: &mut
     let temporary = tempfile::Builder::new().prefix("kindred-peers-").tempdir()?;
     let dir = args.local.data.as_deref().unwrap_or(temporary.path()).join(name);
     let mut peer = Peer::start(system, &dir, args.devices).await?;
-    let meter = Meter { nodes: peer.pids(), gateway: None };
+    let meter = Meter::new(peer.pids(), None);
     let rest = async |name| meter.rest(name, args.settling_time(), args.phase_length()).await;
     let empty = if args.has(Phase::Idle) { Some(rest("empty").await) } else { None };
 

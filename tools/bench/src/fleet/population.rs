@@ -1,24 +1,19 @@
 //! The connected devices and open QR pages of one round, and what their users do.
 
 use std::cell::{Cell, RefCell};
-use std::net::Ipv4Addr;
 use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use kindred_client::{Device, KeyType, LinkedDevice};
-use kindred_core::env::Env;
-use kindred_core::id::ClusterId;
+use kindred_client::LinkedDevice;
 use tokio::sync::oneshot;
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::args::Sdk;
-use super::gateway::LOAD_BALANCER;
+use super::network::Network;
 use super::report::Counts;
-use super::sdk::{Client, Context, Failure, Session, State, show_qr_code};
-use super::transport::{Connection, Endpoint};
+use super::sdk::{Client, Failure, Session, State, show_qr_code};
 use crate::harness::bulk_import::TestAccount;
 use crate::harness::progress;
 
@@ -26,53 +21,7 @@ use crate::harness::progress;
 const CONNECT_CONCURRENCY: usize = 64;
 /// An operation that takes longer has failed.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Gives each new device an address and a connection.
-pub(super) struct Network {
-    context: Rc<Context>,
-    endpoint: Rc<Endpoint>,
-    cluster: ClusterId,
-    devices_per_connection: u32,
-    devices: Cell<u32>,
-    /// The load balancer's newest connection.
-    shared: RefCell<Option<Rc<Connection>>>,
-}
-
-impl Network {
-    pub(super) fn new(
-        env: &Env,
-        sdk: Sdk,
-        endpoint: Rc<Endpoint>,
-        cluster: ClusterId,
-        devices_per_connection: u32,
-    ) -> Self {
-        let context = Rc::new(Context::new(env.clone(), sdk));
-        Self { context, endpoint, cluster, devices_per_connection, devices: Cell::new(0), shared: RefCell::default() }
-    }
-
-    fn client(&self, device: Device) -> Client {
-        let number = self.devices.replace(self.devices.get() + 1);
-        let connect = |source| Rc::new(Connection::new(self.endpoint.clone(), source));
-        if self.devices_per_connection == 1 {
-            return Client::new(self.context.clone(), connect(address(number)), None, device);
-        }
-        let mut shared = self.shared.borrow_mut();
-        shared.take_if(|_| number.is_multiple_of(self.devices_per_connection));
-        let connection = shared.get_or_insert_with(|| connect(LOAD_BALANCER)).clone();
-        Client::new(self.context.clone(), connection, Some(address(number).to_string()), device)
-    }
-
-    fn new_browser(&self) -> Client {
-        self.client(Device::with_key_type(KeyType::P256, &self.context.env.random(), self.cluster))
-    }
-}
-
-/// A loopback address outside 127.0.0.0/16. Successive numbers are in different /24 networks, which admission control
-/// limits as one client.
-pub(super) fn address(number: u32) -> Ipv4Addr {
-    const NETWORKS: u32 = 254 * 256;
-    Ipv4Addr::from_bits(Ipv4Addr::new(127, 1, 0, 1).to_bits() + ((number % NETWORKS) << 8) + number / NETWORKS)
-}
+pub(super) const SESSIONS_DIFFER: &str = "phone and browser were told of different sessions";
 
 pub(super) struct Account {
     phone: Rc<Session>,
@@ -102,6 +51,11 @@ impl Population {
     /// The retries and the failures since the previous call.
     pub(super) fn take_counts(&self) -> (Counts, Counts) {
         (self.network.context.retries.take(), self.failures.take())
+    }
+
+    /// The requests that all devices have sent so far.
+    pub(super) fn requests(&self) -> u64 {
+        self.network.context.requests.get()
     }
 
     /// Connects each account's phone and browser, and returns when all of them watch their accounts.
@@ -146,7 +100,7 @@ impl Population {
             spawn_local(async move {
                 let mut show = send_first(shown);
                 let cause = loop {
-                    match show_qr_code(network.new_browser(), &mut show).await {
+                    match show_qr_code(network.new_browser(), None, &mut show).await {
                         Ok(None) => {}
                         Ok(Some(_)) => break "a QR page was linked without a scan".to_owned(),
                         Err(Failure(cause)) => break cause,
@@ -160,12 +114,24 @@ impl Population {
         Ok(())
     }
 
+    /// The fleet's device with this number, counted round and round.
+    pub(super) fn device(&self, number: usize) -> &Session {
+        let Account { phone, browser } = &self.fleet[number % self.fleet.len()];
+        if (number / self.fleet.len()).is_multiple_of(2) { phone } else { browser }
+    }
+
+    pub(super) fn sessions(&self) -> impl Iterator<Item = &Session> {
+        self.fleet.iter().chain(&self.spare).flat_map(|account| [&*account.phone, &*account.browser])
+    }
+
+    /// The mean time after which the server has asked the devices to renew.
+    pub(super) fn renewal_interval(&self) -> Duration {
+        self.sessions().map(|session| session.renew_after.get()).sum::<Duration>() / self.sessions().count() as u32
+    }
+
     /// Renews the next device's token. Returns whether that succeeded.
     pub(super) async fn renew(&self) -> bool {
-        let number = self.renewals.replace(self.renewals.get() + 1);
-        let Account { phone, browser } = &self.fleet[number % self.fleet.len()];
-        let session = if (number / self.fleet.len()).is_multiple_of(2) { phone } else { browser };
-        self.complete("a renewal", session.renew()).await
+        self.complete("a renewal", self.device(self.renewals.replace(self.renewals.get() + 1)).renew()).await
     }
 
     /// Links a new browser to the next account, and calls `linked` when both devices know it. The browser leaves once
@@ -173,16 +139,7 @@ impl Population {
     pub(super) async fn pair(&self, linked: impl FnOnce()) -> bool {
         let phone = &self.fleet[self.pairings.replace(self.pairings.get() + 1) % self.fleet.len()].phone;
         let pairing = async {
-            let (shown, code) = oneshot::channel::<String>();
-            let expired = || Failure("a pairing's ticket expired".to_owned());
-            let approve = async { phone.approve(&code.await.map_err(|_| expired())?).await };
-            let client = self.network.new_browser();
-            client.start_measuring();
-            let (browser, approved) = futures::try_join!(show_qr_code(client, send_first(shown)), approve)?;
-            let browser = browser.ok_or_else(expired)?;
-            if browser.linked.session != approved {
-                return Err(Failure("phone and browser were told of different sessions".to_owned()));
-            }
+            let browser = link(self.network.new_browser(), phone, None).await?;
             linked();
             tokio::select! {
                 biased;
@@ -196,9 +153,13 @@ impl Population {
     /// Lets the next spare account's phone unlink its browser. Calls `replied` when the phone has the reply, and
     /// `delivered` when the browser has its tombstone.
     pub(super) async fn unlink(&self, replied: impl FnOnce(), delivered: impl FnOnce()) {
-        let Some(Account { phone, browser }) = self.spare.get(self.unlinks.replace(self.unlinks.get() + 1)) else {
-            return;
-        };
+        if let Some(account) = self.spare.get(self.unlinks.replace(self.unlinks.get() + 1)) {
+            self.unlink_in(account, replied, delivered).await;
+        }
+    }
+
+    pub(super) async fn unlink_in(&self, account: &Account, replied: impl FnOnce(), delivered: impl FnOnce()) {
+        let Account { phone, browser } = account;
         browser.expect_unlink();
         let call = async { phone.unlink(browser.linked.session).await.map(|()| replied()) };
         let delivery = async {
@@ -214,18 +175,29 @@ impl Population {
 
     /// Returns when every device has opened its watch after `since`, or has ended.
     pub(super) async fn wait_returned(&self, since: Instant) {
-        for Account { phone, browser } in self.fleet.iter().chain(&self.spare) {
-            for session in [phone, browser] {
-                session.wait_until(|state| !matches!(state, State::Watching(opened) if opened < since)).await;
-            }
+        for session in self.sessions() {
+            session.wait_returned(since).await;
         }
     }
 
-    async fn complete(&self, name: &str, operation: impl Future<Output = Result<(), Failure>>) -> bool {
+    /// Counts a failure or a timeout. Returns whether the operation succeeded.
+    pub(super) async fn complete(&self, name: &str, operation: impl Future<Output = Result<(), Failure>>) -> bool {
         let timed_out = |_| Err(Failure(format!("{name} took more than {} s", OPERATION_TIMEOUT.as_secs())));
         let result = timeout(OPERATION_TIMEOUT, operation).await.unwrap_or_else(timed_out);
         result.map_err(|Failure(cause)| self.failures.borrow_mut().add(cause)).is_ok()
     }
+}
+
+/// Shows a QR code in a new browser, and lets `phone` approve it. Returns when both have the result.
+pub(super) async fn link(browser: Client, phone: &Session, reload_after: Option<Duration>) -> Result<Session, Failure> {
+    let (shown, code) = oneshot::channel::<String>();
+    let expired = || Failure("a pairing's ticket expired".to_owned());
+    // Boxed, so that the many users who wait in a storm stay small.
+    let approve = async { Box::pin(phone.approve(&code.await.map_err(|_| expired())?)).await };
+    browser.start_measuring();
+    let (browser, approved) = futures::try_join!(show_qr_code(browser, reload_after, send_first(shown)), approve)?;
+    let browser = browser.ok_or_else(expired)?;
+    if browser.linked.session == approved { Ok(browser) } else { Err(Failure(SESSIONS_DIFFER.to_owned())) }
 }
 
 /// A display that passes on only the first QR code.
@@ -235,20 +207,5 @@ fn send_first(sender: oneshot::Sender<String>) -> impl FnMut(String) {
         if let Some(sender) = sender.take() {
             let _ = sender.send(code);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use super::*;
-
-    #[test]
-    fn addresses_are_distinct_and_on_loopback() {
-        let addresses: BTreeSet<_> = (0..200_000).map(address).collect();
-        assert_eq!(addresses.len(), 200_000);
-        assert!(addresses.iter().all(|address| address.is_loopback() && *address != LOAD_BALANCER));
-        assert_eq!([address(0), address(1)], [Ipv4Addr::new(127, 1, 0, 1), Ipv4Addr::new(127, 1, 1, 1)]);
     }
 }

@@ -6,7 +6,7 @@ use kindred_cli::output::{lines, table, thousands};
 use kindred_core::env::Env;
 use serde_json::{Map, Value, json};
 
-use super::args::{Args, Phase, System};
+use super::args::{Args, System};
 use super::meter::{Cost, Usage};
 use crate::compare::median;
 use crate::harness::print_status;
@@ -38,11 +38,22 @@ figures! {
     EmptyCpu: "empty_cpu_ms_per_s", "no devices: CPU, ms per s";
     DeviceCpu: "device_cpu_us_per_s", "idle device: CPU, µs per s";
     DeviceMemory: "device_memory_kib", "idle device: memory, KiB";
+    SteadyCores: "steady_cores_per_million", "a million devices: cores";
+    SteadyNoise: "steady_noise_cores_per_million", "a million devices: background noise, ± cores";
+    SteadyMemory: "steady_gib_per_million", "a million devices: memory, GiB";
+    SteadyRenewalCores: "steady_renewal_cores_per_million", "a million devices: cores for renewals";
+    SteadyReconnectCores: "steady_reconnect_cores_per_million", "a million devices: cores for reconnects";
+    RenewalInterval: "steady_renewal_interval_s", "steady: time between a device's renewals, s";
+    ConnectionAge: "steady_connection_age_s", "steady: time between a device's reconnects, s";
+    SteadyRenewalCpu: "steady_renewal_cpu_us", "steady: renewal, CPU µs";
+    ReconnectCpu: "steady_reconnect_cpu_us", "steady: reconnect, CPU µs";
+    ReconnectCalls: "steady_reconnect_calls", "steady: reconnect, calls";
     RenewalCpu: "renewal_cpu_us", "renewal: CPU, µs";
     PairingCpu: "pairing_cpu_us", "pairing: CPU, µs";
     PageCpu: "page_cpu_us_per_s", "open QR page: CPU, µs per s";
     PageMemory: "page_memory_kib", "open QR page: memory, KiB";
     PageOpenCpu: "page_open_cpu_us", "opening a QR page: CPU, µs";
+    PageOpenEntries: "page_open_log_entries", "opening a QR page: log entries";
     DeliveryP50: "delivery_p50_ms", "load: unlink until the device knows, p50 ms";
     DeliveryP99: "delivery_p99_ms", "load: unlink until the device knows, p99 ms";
     PairingP50: "pairing_p50_ms", "load: pairing, p50 ms";
@@ -57,8 +68,34 @@ figures! {
     RestartDeliveryP99: "restart_delivery_p99_ms", "restart: unlink until the device knows, p99 ms";
     RestartPairingP50: "restart_pairing_p50_ms", "restart: pairing, p50 ms";
     RestartPairingP99: "restart_pairing_p99_ms", "restart: pairing, p99 ms";
+    RestartPairingRatio: "restart_pairing_ratio", "restart: pairing p50 ÷ that under load";
     RestartGeneratorCores: "restart_generator_cores", "restart: load generator's cores";
+    DrainReturn: "drain_return_s", "drain: until all devices have moved, s";
+    DrainOfflineP50: "drain_offline_p50_ms", "drain: a device's time offline, p50 ms";
+    DrainOfflineMax: "drain_offline_max_ms", "drain: a device's time offline, longest ms";
+    DrainDeliveryP99: "drain_delivery_p99_ms", "drain: unlink until the device knows, p99 ms";
+    DrainPairingP50: "drain_pairing_p50_ms", "drain: pairing, p50 ms";
+    HangDeliveryP50: "hang_delivery_p50_ms", "hung node: unlink until the device knows, p50 ms";
+    HangDeliveryMax: "hang_delivery_max_ms", "hung node: unlink until the device knows, longest ms";
     Elections: "elections", "elections and leadership transfers, all rounds";
+    GatewayCapacity: "gateway_storm_capacity_per_s", "gateway storm: capacity, pairings per s";
+    GatewayCapacityCores: "gateway_storm_capacity_cores", "gateway storm: cores at capacity";
+    GatewayOffered: "gateway_storm_offered_ratio", "gateway storm: new users ÷ capacity";
+    GatewayCalls: "gateway_storm_calls_per_s", "gateway storm: calls per s";
+    GatewayCompleted: "gateway_storm_completed_ratio", "gateway storm: pairings ÷ capacity";
+    GatewayCalmUnlink: "gateway_storm_calm_unlink_p99_ms", "gateway storm: unlink when calm, p99 ms";
+    GatewayUnlink: "gateway_storm_unlink_p99_ms", "gateway storm: unlink, p99 ms";
+    GatewayUnlinkRatio: "gateway_storm_unlink_ratio", "gateway storm: unlink p99 ÷ calm";
+    GatewayServed: "gateway_storm_served_share", "gateway storm: share of users served in the end";
+    GatewayReloadersServed: "gateway_storm_reloaders_served_share", "gateway storm: the same among those who reload";
+    GatewayWaitP50: "gateway_storm_wait_p50_s", "gateway storm: a served user's wait, p50 s";
+    GatewayWaitMax: "gateway_storm_wait_max_s", "gateway storm: a served user's wait, longest s";
+    GatewayBacklog: "gateway_storm_backlog_ratio", "gateway storm: pairings afterwards ÷ capacity";
+    GatewayCores: "gateway_storm_cores", "gateway storm: cores";
+    GatewayGeneratorCores: "gateway_storm_generator_cores", "gateway storm: load generator's cores";
+    GatewayStartDelay: "gateway_storm_start_delay_p99_ms", "gateway storm: load generator's delay, p99 ms";
+    GatewaySaturated: "gateway_storm_saturated_rounds", "gateway storm: rounds with a saturated generator";
+    GatewayElections: "gateway_storm_elections", "gateway storm: elections, all rounds";
     SaturationOneShard: "saturation_one_shard_per_s", "saturation: pairings per s, one shard";
     SaturationAllShards: "saturation_all_shards_per_s", "saturation: pairings per s, all shards";
     SaturationRatio: "saturation_ratio", "saturation: all shards ÷ one";
@@ -77,8 +114,14 @@ figures! {
 }
 
 /// These are added up, because a median would hide what happened in one round.
-const TOTALS: [Figure; 4] =
-    [Figure::Elections, Figure::StormSaturatedRounds, Figure::StormFailedValidations, Figure::StormElections];
+const TOTALS: [Figure; 6] = [
+    Figure::Elections,
+    Figure::GatewaySaturated,
+    Figure::GatewayElections,
+    Figure::StormSaturatedRounds,
+    Figure::StormFailedValidations,
+    Figure::StormElections,
+];
 
 /// A figure, and for a cost the processes that it is limited to.
 type Row = (Figure, Option<&'static str>);
@@ -93,7 +136,7 @@ impl Counts {
         *self.0.entry(name).or_default() += 1;
     }
 
-    pub(super) fn add_all(&mut self, phase: &str, other: Self) {
+    fn add_all(&mut self, phase: &str, other: Self) {
         for (name, count) in other.0 {
             *self.0.entry(format!("{phase}: {name}")).or_default() += count;
         }
@@ -104,8 +147,8 @@ impl Counts {
 #[derive(Default)]
 pub(super) struct Round {
     figures: Figures,
-    pub(super) retries: Counts,
-    pub(super) failures: Counts,
+    retries: Counts,
+    failures: Counts,
 }
 
 impl Round {
@@ -114,7 +157,7 @@ impl Round {
     }
 
     pub(super) fn record_cost(&mut self, figure: Figure, cost: Cost) {
-        self.record(figure, cost.nodes + cost.gateway);
+        self.record(figure, cost.total());
         if cost.gateway != 0.0 {
             self.figures.extend([((figure, Some("nodes")), cost.nodes), ((figure, Some("gateway")), cost.gateway)]);
         }
@@ -122,15 +165,32 @@ impl Round {
 
     pub(super) fn record_idle(&mut self, empty: &Usage, idle: &Usage, devices: usize) {
         self.record_cost(Figure::EmptyCpu, empty.cpu_us_per_s.per(1e3));
-        self.record_cost(Figure::DeviceCpu, idle.cpu_us_per_s.minus(empty.cpu_us_per_s).per(devices as f64));
+        self.record_cost(Figure::DeviceCpu, idle.rate_above(empty).per(devices as f64));
         self.record_cost(Figure::DeviceMemory, idle.memory_kib.minus(empty.memory_kib).per(devices as f64));
     }
 
     pub(super) fn record_latency(&mut self, [p50, p99]: [Figure; 2], stats: &CallStats) {
+        self.record_quantile(p50, stats, 0.5);
+        self.record_quantile(p99, stats, 0.99);
+    }
+
+    pub(super) fn record_quantile(&mut self, figure: Figure, stats: &CallStats, quantile: f64) {
         if stats.succeeded() > 0 {
-            self.record(p50, stats.quantile_ms(0.5));
-            self.record(p99, stats.quantile_ms(0.99));
+            self.record(figure, stats.quantile_ms(quantile));
         }
+    }
+
+    /// Records nothing unless the round has both figures.
+    pub(super) fn record_ratio(&mut self, figure: Figure, dividend: Figure, divisor: Figure) {
+        if let [Some(dividend), Some(divisor)] = [dividend, divisor].map(|it| self.figures.get(&(it, None)).copied()) {
+            self.record(figure, dividend / divisor);
+        }
+    }
+
+    /// Attributes retries and failures to a phase.
+    pub(super) fn count(&mut self, phase: &str, (retries, failures): (Counts, Counts)) {
+        self.retries.add_all(phase, retries);
+        self.failures.add_all(phase, failures);
     }
 
     pub(super) fn fail(&mut self, cause: String) {
@@ -148,20 +208,25 @@ impl Report {
     pub(super) fn new(args: &Args, env: &Env) -> anyhow::Result<Self> {
         let mut facts = page::machine_facts(&args.local.binary()?, env);
         facts.extend(args.baseline.as_deref().map(|baseline| ("Baseline", page::version(baseline))));
-        if args.has_any(&Phase::WITH_FLEET) {
+        if args.has_gateway() {
             let devices = thousands(args.devices.into());
             let pages = thousands(args.pages.into());
             let tls = if args.public_plaintext { "without" } else { "with" };
-            let Args { devices_per_connection, pairings, unlinks, shards, .. } = args;
+            let Args { devices_per_connection, pairings, unlinks, .. } = args;
+            let shards = args.scale.shards;
             facts.push((
                 "fleet",
                 format!("{devices} devices, {devices_per_connection} per HTTP/2 connection, {tls} TLS"),
             ));
-            facts.push(("SDK", args.sdk.name().to_owned()));
-            facts.extend(args.baseline.is_some().then(|| ("Baseline's SDK", args.baseline_sdk.name().to_owned())));
+            facts.push(("SDK", args.build(System::Kindred)?.sdk.name().to_owned()));
+            if args.baseline.is_some() {
+                facts.push(("Baseline's SDK", args.build(System::Baseline)?.sdk.name().to_owned()));
+            }
+            facts.push(("other stored accounts", thousands(args.scale.stored_accounts)));
             facts.push(("load", format!("{pages} QR pages; {pairings} pairings and {unlinks} unlinks per second")));
             facts.push(("cluster", format!("3 nodes in one region, {shards} shards")));
-            if ![args.phase_length(), args.page_length()].iter().all(|it| it.as_secs() % HEARTBEAT_SECONDS == 0) {
+            let lengths = [args.phase_length(), args.idle_length(), args.page_length()];
+            if args.has_fleet() && !lengths.iter().all(|it| it.as_secs() % HEARTBEAT_SECONDS == 0) {
                 facts.push(("warning", "the phases are not whole heartbeat periods, so CPU figures are rough".into()));
             }
         }

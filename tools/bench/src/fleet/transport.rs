@@ -1,6 +1,7 @@
 //! HTTP/2 connections that carry gRPC-Web or gRPC. They use `h2` directly, because a gRPC channel's queue and tasks
 //! would make the load generator heavier than the servers.
 
+use std::cell::{Cell, RefCell};
 use std::error::Error;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -27,9 +28,13 @@ const FRAME_HEADER_BYTES: usize = 5;
 const TRAILERS: u8 = 0x80;
 /// Browsers have flow-control windows of several megabytes, so they rarely send an update.
 const WINDOW_BYTES: u32 = 4 << 20;
+/// The calls that a load balancer puts on one connection. The gateway allows 128.
+const POOLED_CALLS_MAX: usize = 100;
 
+#[derive(Clone)]
 pub(super) struct Endpoint {
-    address: SocketAddr,
+    /// Where new connections go. A change leaves the origin as it is, as behind a TCP load balancer.
+    pub(super) address: Cell<SocketAddr>,
     tls: Option<TlsConnector>,
     /// The scheme, host and port.
     pub(super) origin: String,
@@ -37,7 +42,11 @@ pub(super) struct Endpoint {
 
 impl Endpoint {
     pub(super) fn plaintext(address: SocketAddr) -> Self {
-        Self { address, tls: None, origin: format!("http://{address}") }
+        Self { address: address.into(), tls: None, origin: format!("http://{address}") }
+    }
+
+    pub(super) fn url(&self, method: &str) -> String {
+        format!("{}/{method}", self.origin)
     }
 
     /// A server with the given self-signed certificate.
@@ -51,20 +60,50 @@ impl Endpoint {
         config.alpn_protocols = vec![b"h2".to_vec()];
         // Otherwise devices would resume each other's TLS sessions.
         config.resumption = Resumption::disabled();
-        Ok(Self { address, tls: Some(Arc::new(config).into()), origin: format!("https://{address}") })
+        Ok(Self { address: address.into(), tls: Some(Arc::new(config).into()), origin: format!("https://{address}") })
+    }
+}
+
+/// How a device's calls reach the gateway.
+#[derive(Clone)]
+pub(super) enum Route {
+    Fixed(Rc<Connection>),
+    /// Each call takes the first connection with room, as at a load balancer. There is at least one.
+    Pooled(Rc<RefCell<Vec<Rc<Connection>>>>),
+}
+
+impl Route {
+    pub(super) fn connection(&self) -> Rc<Connection> {
+        let mut pool = match self {
+            Self::Fixed(connection) => return connection.clone(),
+            Self::Pooled(pool) => pool.borrow_mut(),
+        };
+        if let Some(free) = pool.iter().find(|open| Rc::strong_count(&open.calls) <= POOLED_CALLS_MAX) {
+            return free.clone();
+        }
+        let added = Rc::new(Connection::new(pool[0].endpoint.clone(), pool[0].source));
+        pool.push(added.clone());
+        added
     }
 }
 
 /// Connects on first use, and again after a failure. It closes when it is dropped and its streams have ended.
 pub(super) struct Connection {
-    pub(super) endpoint: Rc<Endpoint>,
+    endpoint: Rc<Endpoint>,
     source: Ipv4Addr,
     sender: Mutex<Option<SendRequest<Bytes>>>,
+    /// Each call in progress holds a reference.
+    calls: Rc<()>,
 }
 
 impl Connection {
     pub(super) fn new(endpoint: Rc<Endpoint>, source: Ipv4Addr) -> Self {
-        Self { endpoint, source, sender: Mutex::new(None) }
+        Self { endpoint, source, sender: Mutex::new(None), calls: Rc::default() }
+    }
+
+    /// Makes the next call connect again.
+    pub(super) async fn close(&self) {
+        *self.sender.lock().await = None;
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -84,7 +123,7 @@ impl Connection {
 
     async fn connect(&self) -> Result<SendRequest<Bytes>, Box<dyn Error>> {
         let socket = TcpSocket::new_v4()?;
-        let address = self.endpoint.address;
+        let address = self.endpoint.address.get();
         socket.bind((self.source, 0).into())?;
         let tcp = socket.connect(address).await?;
         tcp.set_nodelay(true)?;
@@ -101,25 +140,22 @@ impl Connection {
         mut headers: HeaderMap,
         message: &[u8],
     ) -> Result<(HeaderMap, Replies), Status> {
+        let call = self.calls.clone();
         let length = u32::try_from(message.len()).map_err(unavailable)?;
         let frame = [&[0][..], &length.to_be_bytes(), message].concat();
         headers.insert(CONTENT_LENGTH, frame.len().into());
-        let mut request = http::Request::post(self.url(method)).body(()).map_err(unavailable)?;
+        let mut request = http::Request::post(self.endpoint.url(method)).body(()).map_err(unavailable)?;
         *request.headers_mut() = headers;
         let (response, mut body) = self.open().await?.send_request(request, false).map_err(unavailable)?;
         body.send_data(frame.into(), true).map_err(unavailable)?;
         let (head, body) = response.await.map_err(unavailable)?.into_parts();
-        let mut replies = Replies { body, unread: Bytes::new(), has_ended: false };
+        let mut replies = Replies { body, unread: Bytes::new(), has_ended: false, _call: call };
         if let Some(status) = Status::from_header_map(&head.headers) {
             replies.end(status).await?;
         } else if head.status != StatusCode::OK {
             return Err(unavailable(head.status));
         }
         Ok((head.headers, replies))
-    }
-
-    pub(super) fn url(&self, method: &str) -> String {
-        format!("{}/{method}", self.endpoint.origin)
     }
 }
 
@@ -141,6 +177,7 @@ pub(super) struct Replies {
     body: h2::RecvStream,
     unread: Bytes,
     has_ended: bool,
+    _call: Rc<()>,
 }
 
 impl Replies {

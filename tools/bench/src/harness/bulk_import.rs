@@ -1,12 +1,13 @@
 //! Creates many accounts with full session sets quickly, through the import API.
 
 use anyhow::{Context as _, ensure};
-use futures::StreamExt as _;
+use futures::{StreamExt as _, TryStreamExt as _};
 use kindred_cli::import::install;
-use kindred_client::{Device, LinkedDevice};
+use kindred_client::{Client, Device, LinkedDevice};
 use kindred_core::account::set_digest;
 use kindred_core::id::{AccountId, SessionId};
 use kindred_core::limits::COMPANION_LIMIT_DEFAULT;
+use kindred_wire::caller::Role;
 use kindred_wire::convert::{device, raw};
 use kindred_wire::pb::admin::v1::AccountBundle;
 use kindred_wire::pb::admin::v1::import_result::Result as Outcome;
@@ -17,11 +18,13 @@ use super::{Harness, progress};
 
 /// The primary plus the default limit of companions.
 pub(crate) const SESSIONS_PER_ACCOUNT: usize = 1 + COMPANION_LIMIT_DEFAULT as usize;
-const PAGE_SIZE: usize = 64;
-const CONCURRENCY: usize = 6;
+/// Together, fewer accounts than a shard's queue holds commands.
+const PAGE_ACCOUNTS: usize = 128;
+const PAGES_IN_FLIGHT: usize = 7;
 /// The `auth_epoch` of an imported account: the bundle has 1, and the import increments it.
-pub(crate) const AUTH_EPOCH: u64 = 2;
+pub(super) const AUTH_EPOCH: u64 = 2;
 
+#[derive(Clone)]
 pub(crate) struct TestAccount {
     /// Index of the account's home region.
     pub(crate) home: usize,
@@ -52,23 +55,40 @@ impl Harness<'_> {
 
     /// Imports one account for each shape, assigning home regions round-robin.
     pub(crate) async fn import(&self, shapes: &[AccountShape]) -> anyhow::Result<Vec<TestAccount>> {
-        let operator = self.cluster.operator()?;
-        let bar = progress(shapes.len(), "accounts");
+        let mut accounts = Vec::with_capacity(shapes.len());
+        let bundle = |number: usize| {
+            let (bundle, account) = self.generate_account(number, shapes[number])?;
+            accounts.push(account);
+            Ok(bundle)
+        };
+        self.install(shapes.len(), bundle).await?;
+        Ok(accounts)
+    }
+
+    /// Imports `count` accounts through the nodes in turn. `bundle` is called with each index, in order.
+    pub(super) async fn install(
+        &self,
+        count: usize,
+        mut bundle: impl FnMut(usize) -> anyhow::Result<AccountBundle>,
+    ) -> anyhow::Result<()> {
+        let net = kindred_cli::connect::net(self.cluster.tls.as_deref(), Role::Operator.name())?;
+        let gateways = self.cluster.gateways();
+        let operators = gateways.chunks(1).map(|gateway| Client::connect(net.clone(), gateway));
+        let operators = operators.collect::<Result<Vec<_>, _>>()?;
+        let bar = progress(count, "accounts");
         let export_id = self.fixtures.env.random::<16>();
-        let pages = shapes.chunks(PAGE_SIZE).enumerate().map(async |(page, shapes)| {
-            let generated =
-                shapes.iter().enumerate().map(|(at, shape)| self.generate_account(page * PAGE_SIZE + at, *shape));
-            let (bundles, accounts): (Vec<_>, Vec<_>) =
-                generated.collect::<anyhow::Result<Vec<_>>>()?.into_iter().unzip();
-            for (_, result) in install(&operator, "", &export_id, Ok(bundles)).await? {
+        let build_page = |first: usize| (first..count.min(first + PAGE_ACCOUNTS)).map(&mut bundle).collect();
+        let import_page = async |(page, bundles): (usize, anyhow::Result<Vec<AccountBundle>>)| {
+            for (_, result) in install(&operators[page % operators.len()], "", &export_id, bundles).await? {
                 ensure!(matches!(result, Outcome::Installed(_)), "account import failed: {result:?}");
+                bar.inc(1);
             }
-            bar.inc(shapes.len() as u64);
-            Ok::<_, anyhow::Error>(accounts)
-        });
-        let pages: Vec<_> = futures::stream::iter(pages).buffered(CONCURRENCY).collect().await;
+            anyhow::Ok(())
+        };
+        let pages = (0..count).step_by(PAGE_ACCOUNTS).map(build_page).enumerate().map(import_page);
+        futures::stream::iter(pages).buffer_unordered(PAGES_IN_FLIGHT).try_collect::<()>().await?;
         bar.finish_and_clear();
-        Ok(pages.into_iter().collect::<anyhow::Result<Vec<_>>>()?.into_iter().flatten().collect())
+        Ok(())
     }
 
     fn generate_account(&self, number: usize, shape: AccountShape) -> anyhow::Result<(AccountBundle, TestAccount)> {
@@ -79,7 +99,7 @@ impl Harness<'_> {
     }
 
     /// Builds an account's bundle. `session` returns the device and session id for a sequence number, counted from 1.
-    pub(crate) fn build_account(
+    pub(super) fn build_account(
         &self,
         account: AccountId,
         home: usize,

@@ -2,6 +2,7 @@
 
 pub(crate) mod bulk_import;
 pub(crate) mod fixtures;
+pub(crate) mod numbered;
 pub(crate) mod raw_rpc;
 mod replica_check;
 pub(crate) mod shard_client;
@@ -32,7 +33,7 @@ use tonic::transport::Channel;
 use self::fixtures::{Fixtures, LiveSession};
 use self::turn::Turn;
 use self::webhook::WebhookEndpoint;
-use crate::loadgen::cpu::{CpuTimer, CpuUsage};
+use crate::loadgen::cpu::{CpuTimer, CpuUsage, ProcessTimers};
 use crate::loadgen::stats::CallStats;
 
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -73,6 +74,9 @@ pub(super) struct ClusterArgs {
     /// Set by `--webhook`, which the subcommands lack.
     #[arg(skip)]
     pub(super) has_webhook: bool,
+    /// Set for a cluster that must start on the ports of an earlier run.
+    #[arg(skip)]
+    pub(super) topology: Option<Topology>,
 }
 
 impl ClusterArgs {
@@ -199,7 +203,7 @@ impl<'a> Harness<'a> {
             snapshot_every_entries: None,
             is_plaintext: local.plaintext,
             worker_threads: local.threads.unwrap_or(1) as usize,
-            topology: Topology::Loopback,
+            topology: local.topology.clone().unwrap_or(Topology::Loopback),
             account_recovery_wait: None,
             reuses_deleted_ids: false,
             backend,
@@ -274,6 +278,17 @@ impl<'a> Harness<'a> {
 
     pub(super) fn pids(&self) -> Vec<u32> {
         self.cluster.nodes.iter().filter_map(NodeProcess::pid).collect()
+    }
+
+    /// Waits for `time`, and returns the cores that each node used meanwhile.
+    pub(super) async fn idle_cores(&self, time: Duration) -> Vec<f64> {
+        let timers = ProcessTimers::start(self.pids());
+        tokio::time::sleep(time).await;
+        timers.stop().into_iter().map(|seconds| seconds / time.as_secs_f64()).collect()
+    }
+
+    pub(super) fn memory(&self, read: fn(u32) -> Option<u64>) -> anyhow::Result<Vec<u64>> {
+        self.pids().into_iter().map(read).collect::<Option<_>>().context("a node has exited")
     }
 
     pub(super) async fn wait_caught_up(&self) -> anyhow::Result<Replicas> {

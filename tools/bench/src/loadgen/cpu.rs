@@ -64,6 +64,19 @@ impl CpuTimer {
     }
 }
 
+/// Reads the CPU seconds of each of several processes.
+pub(crate) struct ProcessTimers(Vec<CpuTimer>);
+
+impl ProcessTimers {
+    pub(crate) fn start(pids: Vec<u32>) -> Self {
+        Self(pids.into_iter().map(|pid| CpuTimer::start(vec![pid])).collect())
+    }
+
+    pub(crate) fn stop(self) -> Vec<f64> {
+        self.0.into_iter().map(|timer| timer.stop().servers_s).collect()
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Stat {
     parent: u32,

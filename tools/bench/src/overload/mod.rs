@@ -5,7 +5,6 @@
 //!   capacity ─► idle ─► calm ─► storm ─► calm (recovery, then measured) ─► capacity ─► fairness
 //! ```
 
-mod affinity;
 mod probe;
 mod report;
 mod ticket_request;
@@ -18,15 +17,15 @@ use kindred_cli::output::Output;
 use kindred_core::env::Env;
 use tokio::time::{Instant, sleep};
 
-use self::affinity::CpuSplit;
 use self::probe::Probe;
 use self::report::{Fairness, Phase, Run};
 use self::users::{Behaviour, Tally, Users};
 use crate::harness::{ClusterArgs, Harness, count_new_terms, print_status};
+use crate::loadgen::affinity::CpuSplit;
 use crate::loadgen::cpu::CpuTimer;
 
 /// The calm load, as a share of capacity.
-const CALM_SHARE: f64 = 0.8;
+pub(crate) const CALM_SHARE: f64 = 0.8;
 /// The load of the fairness phases without the faulty version's repeats, as a share of capacity.
 const FAIRNESS_SHARE: f64 = 0.5;
 const WELL_BEHAVED_VERSIONS: [&str; 3] = ["2.0.0", "2.1.0", "2.2.0"];

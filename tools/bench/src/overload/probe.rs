@@ -4,19 +4,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context as _;
 use bytes::Bytes;
 use kindred_wire::convert::raw;
 use kindred_wire::net::{Net, channel};
 use kindred_wire::pb::session::v1 as session;
 use parking_lot::Mutex;
 use prost::Message as _;
-use tokio::sync::oneshot;
 use tokio::time::{Instant, interval};
 
 use crate::harness::Harness;
 use crate::harness::raw_rpc::unary;
 use crate::loadgen::stats::{CallStats, status_label};
+use crate::loadgen::thread::ProbeThread;
 use crate::workloads::validate::{VALIDATE, expect_valid};
 
 const INTERVAL: Duration = Duration::from_millis(10);
@@ -40,7 +39,7 @@ pub(super) struct Validations {
 /// Validates until dropped.
 pub(super) struct Probe {
     samples: Samples,
-    _stop: oneshot::Sender<()>,
+    _thread: ProbeThread,
 }
 
 impl Probe {
@@ -59,20 +58,9 @@ impl Probe {
             targets.push((address, Bytes::from(request.encode_to_vec())));
         }
         let samples = Samples::default();
-        let (stop, stopped) = oneshot::channel();
-        let runtime = kindred_cli::process::runtime(1)?;
         let net = harness.net.clone();
         let recorded = samples.clone();
-        let thread = std::thread::Builder::new().spawn(move || {
-            runtime.block_on(async {
-                tokio::select! {
-                    _ = validate(net, targets, recorded) => {}
-                    _ = stopped => {}
-                }
-            });
-        });
-        thread.context("start the validation thread")?;
-        Ok(Self { samples, _stop: stop })
+        Ok(Self { samples, _thread: ProbeThread::spawn(move || validate(net, targets, recorded))? })
     }
 
     /// The finished validations that were due in this period.

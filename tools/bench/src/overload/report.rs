@@ -7,10 +7,10 @@ use kindred_cli::output::{self, Output, table};
 use serde::Serialize;
 use serde_json::json;
 
-use super::affinity::CpuSplit;
 use super::probe::Validations;
 use super::users::Tally;
 use super::{Args, Mode};
+use crate::loadgen::affinity::CpuSplit;
 use crate::loadgen::cpu::CpuUsage;
 
 #[derive(Serialize)]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use kindred_cli::cluster::convergence::{BalanceWatch, Spread};
 use kindred_cli::output::thousands;
 use kindred_core::env::Env;
@@ -14,7 +14,7 @@ use super::load::{self, Load};
 use super::report::{Cost, Stage};
 use crate::harness::turn::wait_idle;
 use crate::harness::{Harness, count_new_terms, disk_bytes, print_status};
-use crate::loadgen::cpu::{CpuTimer, anonymous_bytes, resident_bytes};
+use crate::loadgen::cpu::{CpuTimer, ProcessTimers, anonymous_bytes, resident_bytes};
 use crate::loadgen::driver::Pace;
 use crate::loadgen::stats::CallStats;
 use crate::workloads::link::encode_approval;
@@ -47,23 +47,6 @@ struct Links {
     open_and_scan_us: f64,
 }
 
-/// Reads the CPU time of each node.
-struct NodeTimers(Vec<CpuTimer>);
-
-impl NodeTimers {
-    fn start(harness: &Harness<'_>) -> Self {
-        Self(harness.pids().into_iter().map(|pid| CpuTimer::start(vec![pid])).collect())
-    }
-
-    fn stop(self) -> Vec<f64> {
-        self.0.into_iter().map(|timer| timer.stop().servers_s).collect()
-    }
-}
-
-fn memory(harness: &Harness<'_>, read: fn(u32) -> Option<u64>) -> anyhow::Result<Vec<u64>> {
-    harness.pids().into_iter().map(read).collect::<Option<_>>().context("a node has exited")
-}
-
 impl<'a> Subject<'a> {
     /// Starts an empty cluster and waits until it is balanced.
     pub(super) async fn start(args: &'a Args, env: &'a Env, nodes: usize) -> anyhow::Result<Self> {
@@ -74,7 +57,7 @@ impl<'a> Subject<'a> {
         let load = Load::new(&harness, args.large_accounts().into(), args.sessions.into());
         let mut watch = BalanceWatch::new(harness.cluster.operator()?);
         watch.wait(nodes, BALANCE_TIMEOUT).await?;
-        let empty_resident_bytes = memory(&harness, resident_bytes)?;
+        let empty_resident_bytes = harness.memory(resident_bytes)?;
         Ok(Self { args, harness, load, watch, started, accounts: 0, empty_resident_bytes })
     }
 
@@ -100,9 +83,7 @@ impl<'a> Subject<'a> {
         };
         let harness = &self.harness;
         let time = Duration::from_secs(self.args.seconds.into());
-        let timers = NodeTimers::start(harness);
-        sleep(time).await;
-        stage.idle_cores = timers.stop().into_iter().map(|seconds| seconds / time.as_secs_f64()).collect();
+        stage.idle_cores = harness.idle_cores(time).await;
 
         let before = harness.wait_caught_up().await?;
         let terms = harness.terms().await;
@@ -114,13 +95,13 @@ impl<'a> Subject<'a> {
         self.status(&format!("links: {}", stage.link));
         for (level, cost) in [(Level::Linearizable, &mut stage.validation), (Level::Local, &mut stage.local_validation)]
         {
-            let timers = NodeTimers::start(harness);
+            let timers = ProcessTimers::start(harness.pids());
             let stats = self.load.validate(harness, accounts, level, &args.closed_loop(), time).await?;
             *cost = Cost::new(&stats, timers.stop());
             self.status(&format!("validations, {}: {cost}", level.as_str_name()));
         }
-        stage.resident_bytes = memory(harness, resident_bytes)?;
-        stage.anonymous_bytes = memory(harness, anonymous_bytes)?;
+        stage.resident_bytes = harness.memory(resident_bytes)?;
+        stage.anonymous_bytes = harness.memory(anonymous_bytes)?;
         tokio::time::sleep_until(reclaimed_at).await;
         let disks = harness.cluster.nodes.iter().map(|node| disk_bytes(&node.dir.join("data")));
         stage.disk_bytes = disks.collect::<anyhow::Result<_>>()?;
@@ -138,7 +119,7 @@ impl<'a> Subject<'a> {
         let count = accounts - self.accounts;
         let started = Instant::now();
         self.status(&format!("importing {} accounts", thousands(count)));
-        self.load.import(&self.harness, self.accounts..accounts).await?;
+        self.load.accounts.import(&self.harness, self.accounts..accounts).await?;
         self.accounts = accounts;
         let per_second = count as f64 / started.elapsed().as_secs_f64();
         self.status(&format!("imported {} accounts/s", thousands(per_second as u64)));
@@ -167,7 +148,7 @@ impl<'a> Subject<'a> {
             prepare_s += timer.stop().servers_s;
             sagas += load::count_sagas(harness, &approvals);
             let approvals: Vec<_> = approvals.into_iter().map(encode_approval).collect();
-            let timers = NodeTimers::start(harness);
+            let timers = ProcessTimers::start(harness.pids());
             stats.add(&load::link(harness, &approvals, pace).await?)?;
             sleep(OUTBOX_WAIT).await;
             for ((total, used), idle) in node_cpu_s.iter_mut().zip(timers.stop()).zip(idle_cores) {

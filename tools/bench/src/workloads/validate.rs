@@ -4,11 +4,13 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kindred_core::id::{AccountId, SessionId};
 use kindred_wire::convert::raw;
 use kindred_wire::pb::session::v1 as session;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
 use prost::Message as _;
 use tokio::time::Instant;
+use tonic::transport::Channel;
 
 use super::link::{EncodedApproval, encode_approval};
 
@@ -64,6 +66,25 @@ impl Harness<'_> {
         let next = || requests.get(keys.borrow_mut().pick());
         let call = async |worker: usize, item: &SessionRequests| self.validate(worker, item).await;
         self.measure(&bar, drive(pace, RunLength::Time(duration), next, call)).await
+    }
+
+    /// Validates a session whose account is at home in the first region.
+    pub(crate) async fn validate_at(
+        &self,
+        channel: &Channel,
+        account: &AccountId,
+        id: SessionId,
+        level: session::Level,
+    ) -> CallResult {
+        let request = session::ValidateRequest {
+            account: raw(account.as_bytes()),
+            session: raw(id.as_bytes()),
+            level: level.into(),
+            home_region: self.fixtures.regions[0].clone(),
+            ..session::ValidateRequest::default()
+        };
+        let reply = unary::<session::ValidateReply>(channel, VALIDATE, request.encode_to_vec().into()).await;
+        expect_valid(reply.map_err(|status| status_label(&status))?.verdict.as_ref())
     }
 
     /// Measures a random mix of validations, links and listings. Pauses to prepare more approvals when they run out.

@@ -49,6 +49,38 @@ fn nonce_replaces_the_device_clock() {
 }
 
 #[test]
+fn nonce_is_checked_before_the_signature() {
+    let clock = TestClock::at(START_MS);
+    let verifier = clock.verifier(Options::default());
+    let proof = fresh(&clock, &verifier);
+    let unsigned = format!("{}.{}", proof.rsplit_once('.').unwrap().0, URL_SAFE_NO_PAD.encode([1; 64]));
+    assert_eq!(present(&verifier, &unsigned), Err(Error::Signature));
+    clock.advance(NONCE_TTL_MS + 1);
+    assert_eq!(present(&verifier, &unsigned), Err(Error::NonceStale));
+}
+
+#[test]
+fn stream_reopens_with_an_old_nonce_but_only_with_a_new_proof() {
+    let open = |verifier: &Verifier, proof: &str| verifier.consume(verifier.verify_for_stream(&request(proof))?);
+    let clock = TestClock::at(START_MS);
+    let verifier = clock.verifier(shared());
+    let nonce = verifier.nonce();
+    let early = sign(&clock, nonce.as_deref());
+    let postdated = sign(&TestClock::at(START_MS + DAY_MS / 2), nonce.as_deref());
+    assert_eq!(open(&verifier, &postdated), Ok(()));
+
+    clock.advance(DAY_MS / 2);
+    assert_eq!(open(&verifier, &postdated), Err(Error::Replayed));
+    let restarted = clock.verifier(shared());
+    let proof = sign(&clock, nonce.as_deref());
+    assert_eq!([open(&restarted, &proof), open(&restarted, &proof)], [Ok(()), Err(Error::Replayed)]);
+    assert_eq!([open(&restarted, &early), present(&restarted, &proof)], [Err(Error::NonceStale); 2]);
+    assert_eq!(open(&clock.verifier(Options::default()), &proof), Err(Error::NonceUnknown));
+    clock.advance(1);
+    assert_eq!(open(&restarted, &sign(&clock, nonce.as_deref())), Err(Error::NonceStale));
+}
+
+#[test]
 fn nonce_from_the_future_is_explained_by_the_offset() {
     let clock = TestClock::at(START_MS);
     let proof = sign(&clock, TestClock::at(START_MS + 9_000).verifier(shared()).nonce().as_deref());

@@ -16,6 +16,7 @@
 use std::collections::BTreeMap;
 
 use crate::cluster::assignment::{Assignment, AssignmentChanges, ReplicaPolicy};
+use crate::cluster::renewal::RenewalInterval;
 use crate::cluster::settings::{self, Settings};
 use crate::cluster::shard_map::ShardMap;
 use crate::cluster::trust::{Trust, TrustStep};
@@ -171,7 +172,7 @@ pub enum RegistryStep {
         version: ClusterVersion,
         settings: Settings,
     },
-    /// Changes one of the [`settings::CHANGEABLE`] settings.
+    /// Changes one of the [`settings::SETTABLE`] settings.
     SetSetting {
         key: String,
         value: String,
@@ -314,7 +315,7 @@ impl Registry {
             RegistryStep::Policy { region, policy } => next.set_policy(*region, *policy)?,
             RegistryStep::Place { shard, voters } => next.place(*shard, voters)?,
             RegistryStep::Finalize { version, settings } => next.finalize(*version, settings),
-            RegistryStep::SetSetting { key, value } => next.set_setting(key, value)?,
+            RegistryStep::SetSetting { key, value } => next.set_setting(key, value, context.wall_ms)?,
             RegistryStep::Assign { version, changes } => next.assign(*version, changes)?,
             RegistryStep::ReplicaPolicy { region, policy } => next.set_replica_policy(*region, *policy)?,
             RegistryStep::PinLeader { shard, node } => next.pin_leader(*shard, node),
@@ -341,7 +342,19 @@ impl Registry {
         }
     }
 
-    fn set_setting(&mut self, key: &str, value: &str) -> Result<(), Rejection> {
+    fn set_setting(&mut self, key: &str, value: &str, wall_ms: u64) -> Result<(), Rejection> {
+        if key == settings::RENEWAL_INTERVAL && self.cluster_version >= ClusterVersion::RENEWAL_INTERVAL {
+            let interval = RenewalInterval::parse(value).ok_or(Rejection::InvalidRequest("value"))?;
+            interval.record(&mut self.settings, wall_ms);
+            return Ok(());
+        }
+        if key == settings::UNSCANNED_TICKETS && self.cluster_version >= ClusterVersion::HELD_TICKETS {
+            if ![settings::IN_MEMORY, settings::IN_LOG].contains(&value) {
+                return Err(Rejection::InvalidRequest("value"));
+            }
+            self.settings.0.insert(key.to_owned(), value.to_owned());
+            return Ok(());
+        }
         let recorded = self.settings.0.get_mut(key).filter(|_| settings::CHANGEABLE.contains(&key));
         let recorded = recorded.ok_or(Rejection::InvalidRequest("key"))?;
         if value.len() > SETTING_BYTES_MAX {

@@ -276,6 +276,7 @@ impl Tx<'_> {
             Command::Link { .. } => self.link(invocation),
             Command::DecideTicket { account, ticket, decision } => self.decide(account, ticket, *decision),
             Command::Open { ticket, .. } => self.open(invocation, self.shared_ticket(ticket)?),
+            Command::StoreTicket(ticket) => self.store_ticket(ticket),
             Command::Scan { ticket, scan } => self.scan(invocation, ticket, scan),
             Command::Approve { .. } => self.approve(invocation),
             Command::Deny { ticket } => self.deny(invocation, ticket),

@@ -105,7 +105,7 @@ pub(crate) fn reply_key(invocation: &Invocation) -> Option<Key> {
     match invocation.command.aggregate()? {
         Aggregate::Account(account) => Some(Key::AccountReply(account, invocation.request)),
         Aggregate::Ticket(ticket) => Some(Key::TicketReply(ticket, invocation.request)),
-        Aggregate::Revoked | Aggregate::Moves | Aggregate::Events => None,
+        Aggregate::Revoked | Aggregate::Moves | Aggregate::Events | Aggregate::Leader => None,
     }
 }
 
@@ -249,6 +249,7 @@ fn fingerprint(invocation: &Invocation) -> Digest {
         | Command::ConfirmClaim { .. }
         | Command::MarkDeleted { .. }
         | Command::Expire { .. }
+        | Command::StoreTicket(_)
         | Command::Settle { .. }
         | Command::Link { .. }
         | Command::Join(_)

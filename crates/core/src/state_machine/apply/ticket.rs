@@ -168,6 +168,26 @@ impl Tx<'_> {
         self.advance(ticket, TicketState::Open)
     }
 
+    /// It has no event, because the leader has reported the ticket's steps so far.
+    pub(super) fn store_ticket(&mut self, held: &Ticket) -> StepResult {
+        if held.method != Method::Qr || !held.is_unscanned() || !held.is_compact() {
+            return Ok(Err(Rejection::InvalidRequest("ticket")));
+        }
+        if self.shared_ticket(&held.id)?.is_none() {
+            // The leader's estimate of shard time may have been ahead of the log.
+            let mut ticket = Ticket { opened_at_ms: held.opened_at_ms.min(self.now()), ..held.clone() };
+            for reply in ticket.replies.iter_mut().flat_map(|replies| &mut replies.inline) {
+                reply.log_index = self.log_index;
+            }
+            self.shard.waiting_tickets += u64::from(ticket.state.is_waiting());
+            let (due_ms, timer) = self.ticket_timer(&ticket);
+            self.set_timer(due_ms, timer);
+            self.touched.push(Aggregate::Ticket(ticket.id));
+            self.put(Key::Ticket(ticket.id), Record::Ticket(ticket.into()));
+        }
+        Ok(Ok(Outcome::Done))
+    }
+
     pub(super) fn scan(&mut self, invocation: &Invocation, id: &TicketId, scan: &Scan) -> StepResult {
         let principal =
             Principal::Session { session: scan.approver, key: scan.approver_key, auth_epoch: scan.auth_epoch };

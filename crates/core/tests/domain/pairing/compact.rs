@@ -167,6 +167,24 @@ fn measure(shard: &mut Shard, commands: Vec<Invocation>) -> (Vec<Key>, [Vec<Key>
 }
 
 #[test]
+fn ticket_from_memory_is_stored_once_and_only_unscanned() {
+    let mut memory = shard();
+    let pairing = Pairing::new(&memory, 1, 2);
+    memory.run(pairing.open.clone()).unwrap();
+    let store = Command::StoreTicket(memory.ticket(&pairing.ticket).into());
+
+    let mut log = shard();
+    log.by_cluster(store.clone()).unwrap();
+    log.run(pairing.scan.clone()).unwrap();
+    pairing.finish(&mut log);
+    let linked = log.ticket(&pairing.ticket);
+    log.by_cluster(store).unwrap();
+    log.run(pairing.open.clone()).unwrap();
+    assert_eq!(log.ticket(&pairing.ticket), linked);
+    assert_eq!(shard().by_cluster(Command::StoreTicket(linked.into())), Err(Rejection::InvalidRequest("ticket")));
+}
+
+#[test]
 fn link_writes_three_keys_and_misses_none() {
     const PAIRINGS: usize = 10;
     let mut shard = shard();

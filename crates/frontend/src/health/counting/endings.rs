@@ -162,7 +162,7 @@ impl Endings {
 
     /// Remembers the steps in `events`, if some nodes do not apply them.
     pub(in crate::health) fn remember_progress(&self, events: &[Event]) {
-        if !self.shards.upgrade().is_some_and(|shards| shards.registry().is_partial()) {
+        if !self.shards.upgrade().is_some_and(|shards| misses_steps(shards.as_ref())) {
             return;
         }
         let now_ms = self.counts.now_ms();
@@ -285,7 +285,7 @@ impl Endings {
 
     /// The attempts among `retryable` that any node has recently seen move on.
     async fn overcome_anywhere(&self, shards: &dyn Shards, retryable: Vec<Ending>) -> BTreeSet<u64> {
-        if retryable.is_empty() || !shards.registry().is_partial() {
+        if retryable.is_empty() || !misses_steps(shards) {
             return BTreeSet::new();
         }
         let request = HealthRequest { held: retryable, ..HealthRequest::default() };
@@ -294,6 +294,12 @@ impl Endings {
         let replies = futures::future::join_all(asks).await.into_iter().flatten();
         replies.flat_map(|reply| reply.overcome).chain(self.overcome(&request.held)).collect()
     }
+}
+
+/// Whether some nodes do not apply every step of a pairing.
+fn misses_steps(shards: &dyn Shards) -> bool {
+    let registry = shards.registry();
+    registry.is_partial() || registry.settings.holds_tickets()
 }
 
 /// The stage that an event reaches, and the attempts that it belongs to.

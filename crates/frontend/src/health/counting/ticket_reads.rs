@@ -10,7 +10,7 @@ use kindred_core::model::Ticket;
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::shards::{Consistency, Shards};
 
-use crate::routing::{REMOTE_READ_TIMEOUT, query_nearest};
+use crate::routing::{REMOTE_READ_TIMEOUT, or_held_ticket, query_nearest};
 
 /// Concurrent ticket reads, which bounds the load that a retry storm puts on other nodes.
 const READ_CONCURRENCY: usize = 32;
@@ -27,7 +27,8 @@ pub(super) async fn read_tickets(shards: &dyn Shards, ids: BTreeSet<TicketId>) -
 
 async fn read_ticket(shards: &dyn Shards, id: TicketId) -> Option<Arc<Ticket>> {
     let shard = shards.map().ticket(&id)?;
-    match query_nearest(shards, shard, Query::Ticket(id)).await?.answer {
+    let nearest = query_nearest(shards, shard, Query::Ticket(id)).await?;
+    match or_held_ticket(shards, nearest, id).await?.answer {
         Answer::Ticket(answer) => Some(answer?.ticket),
         _ => None,
     }
@@ -51,5 +52,6 @@ pub(super) fn local_ticket(shards: &dyn Shards, id: &TicketId) -> Option<Ticket>
 
 /// Whether reading the ticket takes a request to another node.
 pub(super) fn is_remote(shards: &dyn Shards, id: &TicketId) -> bool {
-    shards.map().ticket(id).is_some_and(|shard| !shards.has_replica(shard))
+    let may_be_held = || shards.registry().settings.holds_tickets() && local_ticket(shards, id).is_none();
+    shards.map().ticket(id).is_some_and(|shard| !shards.has_replica(shard) || may_be_held())
 }

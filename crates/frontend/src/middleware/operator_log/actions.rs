@@ -1,5 +1,6 @@
 //! What the log says about each operator action.
 
+use kindred_core::cluster::renewal::RenewalInterval;
 use kindred_core::cluster::settings;
 use kindred_wire::convert;
 use kindred_wire::pb::account::v1 as account;
@@ -469,8 +470,10 @@ impl Action for admin::SetClusterSettingRequest {
 
     fn subject(&self) -> Option<Subject> {
         // Any other value is refused, and could be a secret that was pasted by mistake.
-        let is_public = settings::CHANGEABLE.contains(&&*self.key)
-            && (matches!(&*self.value, "" | "true" | "false") || is_valid_issuer(&self.value));
+        let is_public = settings::SETTABLE.contains(&&*self.key)
+            && (matches!(&*self.value, "" | "true" | "false")
+                || is_valid_issuer(&self.value)
+                || RenewalInterval::parse(&self.value).is_some());
         Some(Subject { change: is_public.then(|| format!("value={}", self.value)), ..Subject::key(&self.key) })
     }
 }

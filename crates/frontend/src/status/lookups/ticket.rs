@@ -31,7 +31,8 @@ pub(super) async fn describe_ticket(router: &ShardRouter, id: &TicketId) -> Resu
         // The nearest replica may not have applied the ticket yet.
         Answer::Ticket(None) if is_stale => return Err(ShardError::Unavailable { retry_after_ms: 500 }.into()),
         Answer::Ticket(None) => {
-            let why = "no such ticket: it was never opened, or it has ended and was removed";
+            let why = "no such ticket: it was never opened, it has ended and was removed, or its shard's leader \
+                       failed before anyone scanned it";
             return Err(Failure::new(Reason::TicketNotFound).with(WHY, why));
         }
         _ => return Err(unexpected()),

@@ -151,7 +151,7 @@ impl Fixture {
             "kindred.admin.v1.Trust" => super::trust::request(name, case),
             "kindred.edge.v1.Keys" => edge::v1::GetKeysRequest { version: 1 }.encode_to_vec(),
             "kindred.edge.v1.Revocations" => revocations::request(name, case),
-            "kindred.edge.v1.Watches" => super::watches::request(self, case),
+            "kindred.edge.v1.Watches" => super::watches::request(self, name, case),
             "kindred.events.v1.Events" => super::events::request(name, case),
             "kindred.handoff.v1.Handoff" => handoff::request(self, name, case),
             "kindred.pairing.v1.Pairing" => pairing_calls::request(self, name, case),
@@ -298,7 +298,8 @@ pub fn embedded_reason(method: &str, reply: &Bytes) -> Option<(Reason, String)> 
             let field = metadata(&status).get("field").cloned().unwrap_or_default();
             Some((kindred_wire::reason::Reason::of(&status)?.proto(), field))
         }
-        "Multiplex" => {
+        // Both replies have their events in the same field.
+        "Multiplex" | "Relay" => {
             let step = edge::v1::MultiplexReply::decode(reply.clone()).ok()?.events.into_iter().next()?.step?;
             let edge::v1::multiplex_event::Step::Ended(details) = step else { return None };
             let status = kindred_wire::status::from_details(details);

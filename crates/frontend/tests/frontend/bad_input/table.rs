@@ -137,6 +137,13 @@ const OPERATOR: Expectations =
     &[(C::WrongKey, BY_OPERATOR), (C::Expired, NOTHING_EXPIRES), (C::WrongMethod, BY_OPERATOR)];
 
 // How the request is routed.
+const WATCHES: Expectations = &[
+    (C::Empty, Field("action")),
+    (C::Oversized, Embedded(Reason::InvalidRequest, "account")),
+    (C::WrongLength, Embedded(Reason::InvalidRequest, "ticket")),
+    (C::ForeignAccount, Accepted("a gateway may watch any account")),
+    (C::Deadline, STREAM_START),
+];
 const ACCOUNT_READ: Expectations = &[(C::WrongRegion, HINT_READ), (C::UnknownRegion, HINT_READ)];
 const ACCOUNT_WRITE: Expectations = &[(C::WrongRegion, HINT_WRITE), (C::UnknownRegion, HINT_WRITE)];
 const TICKET: Expectations = &[(C::WrongRegion, NO_TICKET), (C::UnknownRegion, NO_TICKET)];
@@ -589,17 +596,8 @@ pub const TABLE: &[Row] = &[
             (C::Deadline, STREAM_START),
         ],
     },
-    Row {
-        method: "kindred.edge.v1.Watches/Multiplex",
-        shared: &[GATEWAY, ACCOUNT_READ],
-        own: &[
-            (C::Empty, Field("action")),
-            (C::Oversized, Embedded(Reason::InvalidRequest, "account")),
-            (C::WrongLength, Embedded(Reason::InvalidRequest, "ticket")),
-            (C::ForeignAccount, Accepted("a gateway may watch any account")),
-            (C::Deadline, STREAM_START),
-        ],
-    },
+    Row { method: "kindred.edge.v1.Watches/Multiplex", shared: &[GATEWAY, ACCOUNT_READ], own: WATCHES },
+    Row { method: "kindred.edge.v1.Watches/Relay", shared: &[GATEWAY, ACCOUNT_READ], own: WATCHES },
     Row {
         method: "kindred.events.v1.Events/ListRefusedEvents",
         shared: &[OPERATOR, CLUSTER_WIDE, NAMES_ENDPOINT],

@@ -10,7 +10,7 @@ use prost::Message as _;
 use super::fixture::Fixture;
 use super::table::Case;
 
-pub fn request(fixture: &Fixture, case: Case) -> Vec<u8> {
+pub fn request(fixture: &Fixture, method: &str, case: Case) -> Vec<u8> {
     let account = match case {
         Case::Oversized => raw(&[7; 65]),
         Case::ForeignAccount => raw(fixture.bob.account.as_bytes()),
@@ -28,5 +28,9 @@ pub fn request(fixture: &Fixture, case: Case) -> Vec<u8> {
         let request = Some(WatchAccountRequest { account, home_region: home_region.into(), ..Default::default() });
         Action::Account(pb::StartAccountWatch { request, known_set_version: 1, ..Default::default() })
     };
-    pb::MultiplexRequest { id: 1, action: Some(action), ..Default::default() }.encode_to_vec()
+    let watch = pb::MultiplexRequest { id: 1, action: Some(action), ..Default::default() };
+    match method == "Relay" {
+        true => pb::RelayRequest { watch: Some(watch), ..Default::default() }.encode_to_vec(),
+        false => watch.encode_to_vec(),
+    }
 }

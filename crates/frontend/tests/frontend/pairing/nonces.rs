@@ -179,16 +179,16 @@ async fn a_signed_watch_needs_no_leader_while_its_nonce_is_recent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_renewal_with_a_recent_nonce_takes_one_linearizable_read() {
+async fn each_attempt_at_a_renewal_takes_one_linearizable_read() {
     let (cluster, phone) = Cluster::with_account("north").await;
     let client = cluster.client(&["north"]);
     let renew = async || client.renew_token(&phone, Audience::Edge, || 0, cluster.request()).await.unwrap();
     renew().await;
-    for (age_ms, asked) in [(0, vec!["read Account"]), (OPEN_NONCE_TTL_MS + 1, vec!["read Account", "read Nonce"])] {
+    for (age_ms, attempts) in [(0, 1), (OPEN_NONCE_TTL_MS + 1, 1), (NONCE_TTL_MS, 1), (NONCE_TTL_MS + 1, 2)] {
         cluster.advance(age_ms);
         cluster.groups.take_leader_calls();
         renew().await;
-        assert_eq!(cluster.groups.take_leader_calls(), asked);
+        assert_eq!(cluster.groups.take_leader_calls(), vec!["read Account"; attempts]);
     }
 }
 

@@ -8,6 +8,8 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ed25519_dalek::{Signer as _, SigningKey};
 use kindred_client::tokens::TokenRefresher;
 use kindred_client::{Approve, Client, LinkedDevice, Operator};
+use kindred_core::cluster::settings::RENEWAL_INTERVAL;
+use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::crypto::region_keys::Purpose;
 use kindred_core::id::RegionKeyId;
 use kindred_core::limits::{REGION_KEY_PASSIVE_MS, TOKEN_TTL_MS};
@@ -108,6 +110,27 @@ async fn linked_has_token_only_for_device_proof() {
     let reply = client.validate(ValidateRequest { token: token.jwt, ..Default::default() }).await.unwrap();
     assert_eq!(reply.subject.unwrap().session, received[1].session);
     assert!(matches!(reply.verdict, Some(Verdict::Valid(_))));
+}
+
+#[tokio::test]
+async fn renewal_interval_is_a_setting_that_changes_no_lifetime() {
+    let (cluster, phone) = Cluster::with_account("west").await;
+    let client = cluster.client(&["east"]);
+    let operator = cluster.client(&[OPS]);
+    for (interval, seconds) in [("1h", 2_880..=4_320), ("1m", 48..=72), ("10m", 480..=720)] {
+        operator.set_cluster_setting(RENEWAL_INTERVAL, interval).await.unwrap();
+        for audience in [Audience::Edge, Audience::JwtOnly] {
+            let token = client.renew_token(&phone, audience, || 0, cluster.request()).await.unwrap().token.unwrap();
+            assert_eq!(token.expires_after_ms, audience.ttl_ms());
+            assert!(token.renew_after_ms <= token.expires_after_ms / 2);
+            assert!(audience == Audience::JwtOnly || seconds.contains(&(token.renew_after_ms / 1_000)), "{token:?}");
+        }
+    }
+    for (version, interval) in [(4, "61m"), (4, ""), (3, "1h")] {
+        cluster.groups.set_cluster_version(ClusterVersion(version));
+        let refused = operator.set_cluster_setting(RENEWAL_INTERVAL, interval).await.unwrap_err();
+        assert_eq!(refused.reason(), Some(Reason::InvalidRequest));
+    }
 }
 
 #[tokio::test]
@@ -227,8 +250,9 @@ async fn refresher_renews_until_sign_out() {
     let refresher = TokenRefresher::start(&client, &cluster.env, companion.clone(), Audience::Edge);
     let first = refresher.token().await.unwrap();
     assert_eq!(validate_token(&client, &first.jwt).await, Summary::Valid);
+    tokio::time::sleep(Duration::from_millis(first.renew_after_ms * 9 / 10)).await;
     assert_eq!(refresher.token().await.unwrap(), first, "renewal is not due yet");
-    tokio::time::sleep(Duration::from_millis(first.renew_after_ms + 2_000)).await;
+    tokio::time::sleep(Duration::from_millis(first.renew_after_ms / 10 + 2_000)).await;
     let second = refresher.clone().token().await.unwrap();
     assert_ne!(second.jwt, first.jwt);
 

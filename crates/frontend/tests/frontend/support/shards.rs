@@ -638,18 +638,17 @@ impl ShardData for MemoryShards {
             if group.leaderless_for_ms.is_some() && level == Consistency::Linearizable {
                 return Err(ShardError::Unavailable { retry_after_ms: 1 });
             }
+            let stale = group.stale.as_ref().filter(|_| level == Consistency::Local);
+            let (memory, applied_index) = stale.map_or((&group.memory, group.index), |(it, at)| (it, *at));
             let answer = match &query {
                 Query::Sign { key, encrypted, message } => {
                     let secret = PlaintextVault::default().decrypt(Purpose::Token, "", key, encrypted);
                     Answer::Signed(secret.map(|secret| secret.signer().sign(message)))
                 }
-                _ => {
-                    let stale = group.stale.as_ref().filter(|_| level == Consistency::Local).map(|(memory, _)| memory);
-                    answer(stale.unwrap_or(&group.memory), &keys, group.time_ms, &query).unwrap()
-                }
+                _ => answer(memory, &keys, group.time_ms, &query).unwrap(),
             };
             let age_ms = group.leaderless_for_ms.unwrap_or_default();
-            Ok(ReadResult { shard, answer, age_ms, shard_time_ms: group.time_ms, applied_index: group.index })
+            Ok(ReadResult { shard, answer, age_ms, shard_time_ms: group.time_ms, applied_index })
         })
     }
 }

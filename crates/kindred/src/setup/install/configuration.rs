@@ -141,6 +141,8 @@ fn gateway(layout: &Layout, deployment @ Deployment { shared, machine, .. }: &De
         ("KINDRED_GATEWAY_DPOP_NONCE_KEY", show(layout.config(bundle::DPOP_NONCE_KEY))),
         ("KINDRED_GATEWAY_STATE_FILE", show(layout.gateway_dir().join("state"))),
         ("KINDRED_GATEWAY_STATUS_PAGE", "true".to_owned()),
+        // The machine's proxy has no other gateway, so its devices wait for the next process.
+        ("KINDRED_GATEWAY_MAX_DRAIN_TIME", "0s".to_owned()),
     ]
 }
 

@@ -330,7 +330,7 @@ impl PeerConnection {
         Frame { report, ..Frame::to_node(kind, self.identity.hello().encode()) }
     }
 
-    fn is_silent(&self) -> bool {
+    pub(crate) fn is_silent(&self) -> bool {
         self.lock().last_received.is_none_or(|at| at.elapsed() >= PROBE_AFTER)
     }
 

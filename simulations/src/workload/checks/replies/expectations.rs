@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kindred_core::id::{AccountId, RegionIndex};
+use kindred_core::id::{AccountId, RegionIndex, TicketId};
 use kindred_model::conformance::State;
 use kindred_model::spec::{Status, Subject};
 
@@ -23,6 +23,8 @@ pub struct Expectation {
 pub enum Claim {
     /// The reply is right for a state of the subject. `None` stands for a subject that does not exist.
     State { subject: Subject, when: When, is_match: Box<StateTest> },
+    /// Like `State`, unless the ticket was in memory in the named state.
+    Ticket { id: TicketId, state: String, when: When, is_match: Box<StateTest> },
     /// The subject has no such state from the call on. The workload counts the cases of `rule`.
     Never { rule: &'static str, subject: Subject, is_match: Box<StateTest> },
     /// The reply has each selected account that existed throughout the call, once, and no other id twice.
@@ -47,6 +49,10 @@ impl Expectation {
                 let is_met = past.states(subject, self.span, *when).into_iter().any(is_match);
                 (!is_met).then(|| format!("{subject:?} had no such state at the time"))
             }
+            Claim::Ticket { id, when, is_match, .. } => {
+                let is_met = past.states(&Subject::Ticket(*id), self.span, *when).into_iter().any(is_match);
+                (!is_met).then(|| format!("ticket {id} had no such state at the time"))
+            }
             Claim::Never { subject, is_match, .. } => {
                 let is_broken = past.states(subject, self.span, When::After).into_iter().any(is_match);
                 is_broken.then(|| format!("it took effect on {subject:?}"))
@@ -60,7 +66,7 @@ impl Expectation {
     pub(super) fn rule(&self) -> &'static str {
         match self.claim {
             Claim::Never { rule, .. } => rule,
-            Claim::State { .. } | Claim::Listing(_) => RULE,
+            Claim::State { .. } | Claim::Ticket { .. } | Claim::Listing(_) => RULE,
         }
     }
 }

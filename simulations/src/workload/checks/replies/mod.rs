@@ -6,6 +6,7 @@
 
 mod accounts;
 mod expectations;
+mod held_tickets;
 mod past;
 mod tickets;
 
@@ -14,6 +15,8 @@ use kindred_check::{CheckerCounts, Event, Operation, Outcome};
 use kindred_model::conformance::Conformance;
 
 pub use self::expectations::{Claim, Expectation, Listing};
+pub use self::held_tickets::Election;
+use self::held_tickets::HeldTickets;
 use self::past::Past;
 pub use self::past::{Span, When};
 use crate::summary::Violation;
@@ -26,6 +29,7 @@ pub fn check(
     histories: [&[Event]; 2],
     expectations: &[Expectation],
     incarnations: &[(u64, &Conformance)],
+    elections: &[Election],
     counts: &mut CheckerCounts,
 ) -> Vec<Violation> {
     let timelines = match histories.map(Timeline::new) {
@@ -35,13 +39,15 @@ pub fn check(
         [Err(_), _] => return Vec::new(),
     };
     let past = Past::new(incarnations);
+    let held = HeldTickets::new(&past, &timelines, elections);
     let violation = |(timeline, op): (&Timeline<'_>, &Op<'_>)| {
+        let unless_held = |mismatch: String| require(held.explains(op), &mismatch);
         let result = match op.outcome {
-            Outcome::Ok(answer) => {
-                accounts::check_answer(&past, op, answer).and(tickets::check_answer(&past, op, answer))
-            }
+            Outcome::Ok(answer) => accounts::check_answer(&past, op, answer)
+                .and(tickets::check_answer(&past, op, answer).or_else(unless_held)),
             Outcome::Refused(refusal) => accounts::check_refusal(&past, op, refusal, has_rival(timeline, op))
-                .and(tickets::check_refusal(&past, &timelines[0], op, refusal)),
+                .and(tickets::check_refusal(&past, &timelines[0], op, refusal).or_else(unless_held))
+                .and(held.check_loss(op)),
             Outcome::Throttled(_) | Outcome::Unknown => Ok(()),
         };
         let detail = format!("{} got {:?} for {:?}, but {}", op.client, op.outcome, op.op, result.err()?);
@@ -56,7 +62,7 @@ pub fn check(
         counts.judges(RULE, has_rival(timeline, op));
     }
     expectations.iter().filter(|it| it.rule() == RULE).for_each(|_| _ = counts.judges(RULE, false));
-    let unmet = expectations.iter().filter_map(|expectation| expectation.check(&past));
+    let unmet = expectations.iter().filter_map(|it| it.check(&past).filter(|_| !held.explains_lookup(it)));
     let unexplained = tickets::unexplained(&past, &timelines).into_iter().map(|text| Violation::new(RULE, text));
     of_nodes.filter_map(violation).chain(unmet).chain(unexplained).take(VIOLATIONS_MAX).collect()
 }

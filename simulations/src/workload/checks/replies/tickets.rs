@@ -112,7 +112,7 @@ fn is_key_retired(timeline: &Timeline<'_>, ticket: &Ticket, refused: &Op<'_>) ->
     earlier.any(|op| matches!(op.op, Operation::TurnKey { key, retires: true } if key.ends_with(&suffix)))
 }
 
-fn named_ticket(op: &Operation) -> Option<&str> {
+pub(super) fn named_ticket(op: &Operation) -> Option<&str> {
     match op {
         Operation::Scan { ticket, .. } | Operation::Deny { ticket, .. } | Operation::Cancel { ticket } => Some(ticket),
         _ => op.link_ticket(),

@@ -62,7 +62,7 @@ impl Postgres {
             let log = dir.join(format!("p{number}.log"));
             // SIGQUIT stops the server immediately and, unlike SIGKILL, releases its shared memory.
             Server::start(&name, &bin.join("postgres"), arguments, log, user)
-                .map(|server| server.with_shutdown_signal("QUIT"))
+                .map(|server| server.with_shutdown_signal(rustix::process::Signal::QUIT))
         };
         let settings = ["synchronous_commit=on".to_owned(), "synchronous_standby_names=ANY 1 (*)".to_owned()];
         let mut postgres =

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use kindred_cli::output::Exit;
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::Instant;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -27,7 +28,7 @@ pub(crate) struct Server {
     /// Changes to these two apply at the next [`Self::spawn`].
     pub(crate) arguments: Vec<String>,
     pub(crate) environment: Vec<(&'static str, String)>,
-    shutdown_signal: Option<&'static str>,
+    shutdown_signal: Option<Signal>,
     child: Option<Child>,
 }
 
@@ -48,7 +49,7 @@ impl Server {
     }
 
     /// Sets a signal to send on drop before SIGKILL, so that the server can release resources outside its directory.
-    pub(crate) fn with_shutdown_signal(mut self, signal: &'static str) -> Self {
+    pub(crate) fn with_shutdown_signal(mut self, signal: Signal) -> Self {
         self.shutdown_signal = Some(signal);
         self
     }
@@ -70,9 +71,11 @@ impl Server {
         }
     }
 
-    fn signal(&self, name: &str) {
-        if let Some(pid) = self.pid() {
-            let _ = Command::new("kill").arg(format!("-{name}")).arg(pid.to_string()).status();
+    pub(crate) fn signal(&mut self, signal: Signal) {
+        if self.is_running()
+            && let Some(child) = &self.child
+        {
+            let _ = kill_process(Pid::from_child(child), signal);
         }
     }
 

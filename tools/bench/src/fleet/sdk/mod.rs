@@ -3,7 +3,8 @@
 //!
 //! Like release 0.3 of the SDK, a device uses what a reply offers, and makes a call for what is missing. As release 0.2
 //! it ignores the cluster id in a nonce's reply, the token and listing in LINKED and the nonce in a heartbeat, keeps
-//! DPoP nonces only from NONCE_STALE and from replies to calls with a token, and never polls.
+//! DPoP nonces only from NONCE_STALE and from replies to calls with a token, and never polls. As release 0.4 it also
+//! follows the `reconnect` hint with which the gateway ends or refuses a watch.
 
 mod pairing;
 mod session;
@@ -29,7 +30,7 @@ pub(super) use self::pairing::show_qr_code;
 pub(super) use self::session::{Session, State};
 use super::args::Sdk;
 use super::report::Counts;
-use super::transport::{Connection, Replies};
+use super::transport::{Endpoint, Replies, Route};
 
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 const NONCE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -39,6 +40,8 @@ const STREAM_IDLE: Duration = Duration::from_secs(40);
 const FIRST_TICKET_EVENT_TIMEOUT: Duration = Duration::from_secs(4);
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(8);
+/// A watch reconnects without any delay at most this often.
+const PROMPT_RECONNECT_INTERVAL: Duration = Duration::from_secs(5);
 const REPAIRS_MAX: u32 = 5;
 /// The length of the streams that a device asks for while it polls.
 const TICKET_POLL_MS: u64 = 2_000;
@@ -61,14 +64,17 @@ const HEADERS: [(&str, &str); 6] = [
 pub(super) struct Context {
     pub(super) env: Env,
     sdk: Sdk,
+    pub(super) endpoint: Rc<Endpoint>,
+    /// Requests sent so far.
+    pub(super) requests: Cell<u64>,
     /// Failed attempts that the SDK repeats or ignores, by method and cause.
     pub(super) retries: RefCell<Counts>,
     turns: Semaphore,
 }
 
 impl Context {
-    pub(super) fn new(env: Env, sdk: Sdk) -> Self {
-        Self { env, sdk, retries: RefCell::default(), turns: Semaphore::new(TURNS) }
+    pub(super) fn new(env: Env, sdk: Sdk, endpoint: Rc<Endpoint>) -> Self {
+        Self { env, sdk, endpoint, requests: Cell::new(0), retries: RefCell::default(), turns: Semaphore::new(TURNS) }
     }
 
     fn count_retry(&self, method: &str, status: &Status) {
@@ -77,10 +83,10 @@ impl Context {
 
     /// Whether the SDK uses a part of a reply that saves a call. Its absence is counted like a retry.
     fn uses(&self, part: &str, is_present: bool) -> bool {
-        if self.sdk == Sdk::V0_3 && !is_present {
+        if self.sdk >= Sdk::V0_3 && !is_present {
             self.retries.borrow_mut().add(format!("a reply had no usable {part}"));
         }
-        self.sdk == Sdk::V0_3 && is_present
+        self.sdk >= Sdk::V0_3 && is_present
     }
 }
 
@@ -139,7 +145,24 @@ struct Call<'a> {
 struct Retries {
     failures: u32,
     repairs: u32,
+    prompt_reconnect: Option<Instant>,
     has_nonce_request_failed: bool,
+}
+
+impl Retries {
+    /// Returns whether a watch's next attempt is due at once.
+    fn follow_reconnect_hint(&mut self, status: &Status) -> bool {
+        let may_be_prompt = self.prompt_reconnect.is_none_or(|at| at.elapsed() > PROMPT_RECONNECT_INTERVAL);
+        let hint = status::metadata(status).remove("reconnect").unwrap_or_default();
+        let is_prompt = hint == "now" && may_be_prompt;
+        if is_prompt {
+            self.prompt_reconnect = Some(Instant::now());
+        }
+        if is_prompt || hint == "paced" {
+            self.failures = 0;
+        }
+        is_prompt
+    }
 }
 
 /// Whether a watch asks for short streams, because an endless one timed out before its first event.
@@ -154,12 +177,14 @@ enum Polling {
 enum Progress<M> {
     Opened,
     Reply(M),
+    /// An open stream has ended or broken.
+    Closed,
 }
 
 /// One device's key, and its way to the gateway.
 pub(super) struct Client {
     context: Rc<Context>,
-    connection: Rc<Connection>,
+    route: Route,
     /// The device's address, if the connection is a load balancer's.
     forwarded_for: Option<String>,
     device: Device,
@@ -169,14 +194,14 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn new(
-        context: Rc<Context>,
-        connection: Rc<Connection>,
-        forwarded_for: Option<String>,
-        device: Device,
-    ) -> Self {
+    pub(super) fn new(context: Rc<Context>, route: Route, forwarded_for: Option<String>, device: Device) -> Self {
         let (dpop_nonce, is_measured, became_measured) = Default::default();
-        Self { context, connection, forwarded_for, device, dpop_nonce, is_measured, became_measured }
+        Self { context, route, forwarded_for, device, dpop_nonce, is_measured, became_measured }
+    }
+
+    /// Another device with this one's address and connection.
+    fn with_device(&self, device: Device) -> Self {
+        Self::new(self.context.clone(), self.route.clone(), self.forwarded_for.clone(), device)
     }
 
     /// From now on the device's latency is measured, so it no longer waits for its turn.
@@ -210,7 +235,7 @@ impl Client {
         let mut retries = Retries::default();
         let mut polling = Polling::Off;
         let is_ticket = ticket_version.is_some();
-        let can_poll = self.context.sdk == Sdk::V0_3;
+        let can_poll = self.context.sdk >= Sdk::V0_3;
         loop {
             let poll_ms = (polling != Polling::Off).then_some(if is_ticket { TICKET_POLL_MS } else { ACCOUNT_POLL_MS });
             let first_timeout = (can_poll && is_ticket && poll_ms.is_none()).then_some(FIRST_TICKET_EVENT_TIMEOUT);
@@ -221,9 +246,10 @@ impl Client {
             let stream = async {
                 let limit = first_timeout.unwrap_or(ATTEMPT_TIMEOUT);
                 // Connecting comes first, so that no signature is wasted while the gateway is down.
-                if !self.connection.is_open() {
+                let connection = self.route.connection();
+                if !connection.is_open() {
                     self.take_turn().await;
-                    within(limit, self.connection.open()).await?;
+                    within(limit, connection.open()).await?;
                 }
                 self.take_turn().await;
                 let mut replies = Box::pin(self.attempt(call, &headers, limit, &mut retries)).await?;
@@ -238,6 +264,9 @@ impl Client {
                 Ok::<_, Status>(result)
             };
             let ended = stream.await;
+            if opened.is_some() {
+                observe(Progress::Closed);
+            }
             let is_older = |at: Option<Instant>, age: Duration| at.is_some_and(|at| at.elapsed() > age);
             if is_older(opened, ATTEMPT_TIMEOUT) {
                 retries = Retries::default();
@@ -257,7 +286,9 @@ impl Client {
                         polling = if opened.is_none() { Polling::HeadersWereLate } else { Polling::EventWasLate };
                     }
                     if !is_timeout || (opened.is_none() && first_timeout.is_none()) {
-                        self.after_failure(call, status, &mut retries).await?;
+                        if !(self.context.sdk >= Sdk::V0_4 && retries.follow_reconnect_hint(&status)) {
+                            self.after_failure(call, status, &mut retries).await?;
+                        }
                     } else if !is_ticket || first_event.is_none() {
                         // Only a ticket's watch may be silent after its first event.
                         self.context.count_retry(call.method, &status);
@@ -290,7 +321,7 @@ impl Client {
                 proof_nonce = nonce.get();
             }
             Credential::Token(token) => {
-                let url = self.connection.url(call.method);
+                let url = self.context.endpoint.url(call.method);
                 let token = token.borrow();
                 let nonce = self.dpop_nonce.borrow();
                 let proof = self.device.sign_dpop(&self.context.env, "POST", &url, &token, nonce.as_deref());
@@ -312,8 +343,9 @@ impl Client {
     }
 
     async fn send(&self, method: &str, headers: HeaderMap, message: &[u8]) -> Result<(HeaderMap, Replies), Status> {
-        let response = self.connection.send(method, headers, message).await;
-        if self.context.sdk == Sdk::V0_3 {
+        self.context.requests.update(|count| count + 1);
+        let response = self.route.connection().send(method, headers, message).await;
+        if self.context.sdk >= Sdk::V0_3 {
             self.keep_dpop_nonce(match &response {
                 Ok((headers, _)) => dpop_nonce_in(headers),
                 Err(status) => status.metadata().get(dpop::NONCE_HEADER).and_then(|value| value.to_str().ok()),
@@ -336,7 +368,7 @@ impl Client {
             Credential::Proof { nonce, .. } => nonce.keep(nonce::from_status(&status)),
             Credential::Token(_) => {
                 let is_stale = Reason::of(&status) == Some(Reason::NonceStale);
-                let is_used = is_stale || self.context.sdk == Sdk::V0_3;
+                let is_used = is_stale || self.context.sdk >= Sdk::V0_3;
                 let offered = status::metadata(&status).remove("dpop_nonce").filter(|_| is_used);
                 self.keep_dpop_nonce(offered.as_deref()) && is_stale
             }
@@ -387,7 +419,7 @@ impl Client {
     fn headers(&self) -> Result<HeaderMap, Status> {
         let fixed = HEADERS.map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
         let mut headers = HeaderMap::from_iter(fixed);
-        headers.insert(http::header::ORIGIN, header_value(&self.connection.endpoint.origin)?);
+        headers.insert(http::header::ORIGIN, header_value(&self.context.endpoint.origin)?);
         if let Some(address) = &self.forwarded_for {
             headers.insert("x-forwarded-for", header_value(address)?);
         }

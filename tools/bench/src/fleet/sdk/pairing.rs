@@ -1,6 +1,7 @@
 //! Both sides of a pairing by QR code, as in `sdk/src/enrollment`.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -18,8 +19,9 @@ use kindred_wire::pb::pairing::v1::watch_ticket_reply::Event;
 use kindred_wire::pb::pairing::v1::watch_ticket_request::Access;
 use kindred_wire::pb::session::v1::get_nonce_request::Subject;
 use kindred_wire::pb::session::v1::{self as session, GetNonceReply, GetNonceRequest};
-use kindred_wire::token;
+use kindred_wire::{reason, token};
 use prost::Message as _;
+use tokio::time::timeout;
 
 use super::{Call, Client, Credential, Failure, NONCE_AGE_MAX, Nonce, OPEN_NONCE_AGE_MAX, Progress, Session};
 use crate::fleet::args::Sdk;
@@ -35,38 +37,23 @@ impl From<Invalid> for Failure {
 }
 
 /// A new browser opens a ticket and watches it, passing each QR code to `show`. Returns its session, or `None` if the
-/// ticket expires.
+/// ticket expires. Its user reloads the page whenever it has had no ticket for `reload_after`.
 pub(in crate::fleet) async fn show_qr_code(
     client: Client,
+    reload_after: Option<Duration>,
     mut show: impl FnMut(String),
 ) -> Result<Option<Session>, Failure> {
     let nonce = Nonce::default();
-    let version = Cell::new(1);
-    let ticket = Box::pin(open_ticket(&client, &nonce)).await?;
-    let id = request_id(&client.context.env);
-    let hash = request_hash::watch(&ticket);
-    let message = |nonce| {
-        let access = Some(Access::Proof(prove(&client, METHOD_WATCH, id, nonce, &hash)));
-        pb::WatchTicketRequest { ticket: raw(ticket.as_bytes()), access }.encode_to_vec()
-    };
-    let request = GetNonceRequest { subject: Some(Subject::Ticket(raw(ticket.as_bytes()))), ..Default::default() };
-    let credential = Credential::Proof { nonce: &nonce, age_max: NONCE_AGE_MAX, request };
-    let call = Call { method: METHOD_WATCH, credential, message: &message };
-    let observe = |progress: Progress<pb::WatchTicketReply>| {
-        let Progress::Reply(reply) = progress else { return None };
-        version.set(reply.ticket_version);
-        match reply.event? {
-            Event::Offered(offered) => show(offered.qr_payload),
-            Event::Linked(linked) => return Some(Ok(linked)),
-            Event::Refused(refusal) => return Some(Err(refusal.reason())),
-            _ => {}
+    let linked = loop {
+        let ticket = Box::pin(open_ticket(&client, &nonce, reload_after)).await?;
+        match Box::pin(watch_ticket(&client, &nonce, ticket, &mut show)).await? {
+            Ok(linked) => break linked,
+            Err(Reason::TicketExpired) => return Ok(None),
+            Err(Reason::TicketNotFound | Reason::NewTicket) => {
+                client.context.retries.borrow_mut().add("a page replaced its ticket".to_owned());
+            }
+            Err(reason) => return Err(Failure(format!("WatchTicket: {}", reason.as_str_name()))),
         }
-        None
-    };
-    let linked = match client.watch(&call, Some(&version), observe).await.map_err(|status| call.failure(&status))? {
-        Ok(linked) => linked,
-        Err(Reason::TicketExpired) => return Ok(None),
-        Err(reason) => return Err(Failure(format!("WatchTicket: {}", reason.as_str_name()))),
     };
     let device = LinkedDevice {
         device: client.device.clone(),
@@ -87,17 +74,51 @@ pub(in crate::fleet) async fn show_qr_code(
     Ok(Some(session))
 }
 
+/// Returns the ticket's outcome.
+async fn watch_ticket(
+    client: &Client,
+    nonce: &Nonce,
+    ticket: TicketId,
+    mut show: impl FnMut(String),
+) -> Result<Result<pb::Linked, Reason>, Failure> {
+    let version = Cell::new(1);
+    let id = request_id(&client.context.env);
+    let hash = request_hash::watch(&ticket);
+    let message = |nonce| {
+        let access = Some(Access::Proof(prove(client, METHOD_WATCH, id, nonce, &hash)));
+        pb::WatchTicketRequest { ticket: raw(ticket.as_bytes()), access }.encode_to_vec()
+    };
+    let request = GetNonceRequest { subject: Some(Subject::Ticket(raw(ticket.as_bytes()))), ..Default::default() };
+    let credential = Credential::Proof { nonce, age_max: NONCE_AGE_MAX, request };
+    let call = Call { method: METHOD_WATCH, credential, message: &message };
+    let observe = |progress: Progress<pb::WatchTicketReply>| {
+        let Progress::Reply(reply) = progress else { return None };
+        version.set(reply.ticket_version);
+        match reply.event? {
+            Event::Offered(offered) => show(offered.qr_payload),
+            Event::Linked(linked) => return Some(Ok(linked)),
+            Event::Refused(refusal) => return Some(Err(refusal.reason())),
+            _ => {}
+        }
+        None
+    };
+    client.watch(&call, Some(&version), observe).await.or_else(|status| match reason::Reason::of(&status) {
+        Some(reason::Reason::TicketNotFound | reason::Reason::NewTicket) => Ok(Err(Reason::NewTicket)),
+        _ => Err(call.failure(&status)),
+    })
+}
+
 /// A token that arrives late looks like a wrong clock, which the SDK then measures with `RenewToken`.
 fn agrees_with_clock(jwt: &str, now_ms: u64) -> bool {
     token::claims(jwt).is_some_and(|claims| now_ms.abs_diff(claims.issued_s * 1_000 + 500) <= CLOCK_TOLERANCE_MS)
 }
 
-async fn open_ticket(client: &Client, nonce: &Nonce) -> Result<TicketId, Failure> {
+async fn open_ticket(client: &Client, nonce: &Nonce, reload_after: Option<Duration>) -> Result<TicketId, Failure> {
     let key = client.device.key();
     let request = GetNonceRequest { subject: Some(Subject::DeviceKey(raw(key.as_bytes()))), ..Default::default() };
     let first = match client.context.sdk {
         Sdk::V0_2 => GetNonceReply::default(),
-        Sdk::V0_3 => client.get_nonce(&request).await,
+        Sdk::V0_3 | Sdk::V0_4 => client.get_nonce(&request).await,
     };
     nonce.keep(Some(first.nonce.to_vec()));
     if !client.context.uses("cluster id", !first.cluster.is_empty()) {
@@ -109,7 +130,7 @@ async fn open_ticket(client: &Client, nonce: &Nonce) -> Result<TicketId, Failure
     let requester = Requester { device: device_info("web"), location: String::new() };
     let id = request_id(&client.context.env);
     let hash = request_hash::open(&key, &requester);
-    let message = |nonce| {
+    let sign = |nonce| {
         let request = pb::OpenTicketRequest {
             proof: Some(prove(client, METHOD_OPEN, id, nonce, &hash)),
             device_key: raw(key.as_bytes()),
@@ -119,9 +140,23 @@ async fn open_ticket(client: &Client, nonce: &Nonce) -> Result<TicketId, Failure
         };
         request.encode_to_vec()
     };
+    // Signatures are deterministic, so a retry with the same nonce would be signed alike.
+    let signed = RefCell::new(None::<(Vec<u8>, Vec<u8>)>);
+    let message = |nonce: Vec<u8>| {
+        let mut signed = signed.borrow_mut();
+        signed.take_if(|(used, _)| *used != nonce);
+        signed.get_or_insert_with(|| (nonce.clone(), sign(nonce))).1.clone()
+    };
     let credential = Credential::Proof { nonce, age_max: OPEN_NONCE_AGE_MAX, request };
     let call = Call { method: METHOD_OPEN, credential, message: &message };
-    let reply: pb::OpenTicketReply = client.unary(&call).await.map_err(|status| call.failure(&status))?;
+    let reply: pb::OpenTicketReply = loop {
+        if let Ok(reply) = timeout(reload_after.unwrap_or(Duration::MAX), client.unary(&call)).await {
+            break reply.map_err(|status| call.failure(&status))?;
+        }
+        // The key, the cluster id and the request id are in storage. The nonce and the backoff are lost.
+        nonce.0.take();
+        client.context.retries.borrow_mut().add("a user reloaded the page".to_owned());
+    };
     Ok(TicketId::from_slice(&reply.ticket).ok_or(Invalid("ticket"))?)
 }
 

@@ -1,6 +1,7 @@
 //! A device with a session, as in `sdk/src/session`: it renews its token, follows its account and unlinks others.
 
 use std::cell::{Cell, RefCell};
+use std::time::Duration;
 
 use bytes::Bytes;
 use kindred_client::{LinkedDevice, request_id};
@@ -14,10 +15,11 @@ use kindred_wire::pb::session::v1::watch_account_reply::Event;
 use kindred_wire::status;
 use kindred_wire::token::Audience;
 use prost::Message as _;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::{Call, Client, Credential, Failure, NONCE_AGE_MAX, Nonce, Progress};
+use crate::fleet::args::Sdk;
 
 const LIST_SESSIONS: &str = "kindred.session.v1.Session/ListSessions";
 const WATCH_ACCOUNT: &str = "kindred.session.v1.Session/WatchAccount";
@@ -42,13 +44,59 @@ pub(in crate::fleet) struct Session {
     pub(super) first_listing: Cell<Bytes>,
     state: watch::Sender<State>,
     is_unlinked: Cell<bool>,
+    /// From the latest renewal's reply.
+    pub(in crate::fleet) renew_after: Cell<Duration>,
+    /// The time without a watch since this was last taken, up to the latest return.
+    pub(in crate::fleet) offline: Cell<Duration>,
+    must_reconnect: Notify,
 }
 
 impl Session {
     pub(in crate::fleet) fn new(client: Client, linked: LinkedDevice) -> Self {
-        let (nonce, heartbeat_nonce, token, first_listing, is_unlinked) = Default::default();
-        let state = watch::Sender::new(State::Starting);
-        Self { client, linked, nonce, heartbeat_nonce, token, first_listing, state, is_unlinked }
+        Self {
+            client,
+            linked,
+            nonce: Nonce::default(),
+            heartbeat_nonce: Nonce::default(),
+            token: RefCell::default(),
+            first_listing: Cell::default(),
+            state: watch::Sender::new(State::Starting),
+            is_unlinked: Cell::new(false),
+            renew_after: Cell::default(),
+            offline: Cell::default(),
+            must_reconnect: Notify::new(),
+        }
+    }
+
+    /// A device without a watch that calls through this one's connection. It has the nonce that a heartbeat would have
+    /// brought, and the nodes have not read its account for that.
+    pub(in crate::fleet) async fn neighbour(&self, linked: LinkedDevice) -> Self {
+        let subject = Some(Subject::Account(raw(linked.account.as_bytes())));
+        let request = pb::GetNonceRequest { subject, home_region: linked.home_region.clone() };
+        let session = Self::new(self.client.with_device(linked.device.clone()), linked);
+        if self.client.context.sdk >= Sdk::V0_3 {
+            session.heartbeat_nonce.keep(Some(session.client.get_nonce(&request).await.nonce.to_vec()));
+        }
+        session
+    }
+
+    pub(in crate::fleet) fn forget_dpop_nonce(&self) {
+        self.client.dpop_nonce.take();
+    }
+
+    /// Ends the watch, and the connection if it is the device's own, and returns when the device watches again.
+    pub(in crate::fleet) async fn reconnect(&self) -> Result<(), Failure> {
+        if self.client.forwarded_for.is_none() {
+            self.client.route.connection().close().await;
+        }
+        self.must_reconnect.notify_one();
+        self.wait_returned(Instant::now()).await;
+        if self.state() == State::Failed { Err(Failure("a device did not reconnect".to_owned())) } else { Ok(()) }
+    }
+
+    /// Returns when the device has opened its watch after `since`, or has ended.
+    pub(in crate::fleet) async fn wait_returned(&self, since: Instant) {
+        self.wait_until(|state| !matches!(state, State::Watching(opened) if opened < since)).await;
     }
 
     /// Announces an unlink of this device. Without that, a tombstone is a failure.
@@ -96,10 +144,19 @@ impl Session {
             request.encode_to_vec()
         };
         let call = Call { method: WATCH_ACCOUNT, credential: Credential::Token(&self.token), message: &message };
+        let closed = Cell::new(None::<Instant>);
         let observe = |progress: Progress<pb::WatchAccountReply>| {
-            let Progress::Reply(reply) = progress else {
-                self.state.send_replace(State::Watching(Instant::now()));
-                return None;
+            let reply = match progress {
+                Progress::Reply(reply) => reply,
+                Progress::Opened => {
+                    self.offline.update(|sum| sum + closed.take().map_or(Duration::ZERO, |at| at.elapsed()));
+                    self.state.send_replace(State::Watching(Instant::now()));
+                    return None;
+                }
+                Progress::Closed => {
+                    closed.set(Some(Instant::now()));
+                    return None;
+                }
             };
             let fits = match reply.event? {
                 Event::Change(change) if change.ended.iter().any(|ended| self.is_own(ended)) => return Some(Ok(())),
@@ -119,7 +176,13 @@ impl Session {
             };
             (!fits).then(|| Err(Failure("WatchAccount: an event skipped or repeated a version".to_owned())))
         };
-        match self.client.watch(&call, None, observe).await {
+        let ended = loop {
+            tokio::select! {
+                ended = self.client.watch(&call, None, &observe) => break ended,
+                () = self.must_reconnect.notified() => {}
+            }
+        };
+        match ended {
             Ok(result) => result,
             Err(status) if status::tombstone(&status).is_some_and(|ended| self.is_own(&ended)) => Ok(()),
             Err(status) => Err(call.failure(&status)),
@@ -161,7 +224,9 @@ impl Session {
         };
         let call = self.account_call(METHOD_RENEW, &message);
         let reply: pb::RenewTokenReply = self.client.unary(&call).await.map_err(|status| call.failure(&status))?;
-        self.token.replace(reply.token.ok_or_else(|| Failure("RenewToken: the reply has no token".to_owned()))?.jwt);
+        let token = reply.token.ok_or_else(|| Failure("RenewToken: the reply has no token".to_owned()))?;
+        self.renew_after.set(Duration::from_millis(token.renew_after_ms));
+        self.token.replace(token.jwt);
         Ok(())
     }
 

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use futures::future::LocalBoxFuture;
-use kindred_check::Recorder;
+use kindred_check::checkers::pairing::held_tickets::{FAULTS_UNRECORDED, IN_MEMORY};
+use kindred_check::{Note, Recorder};
 use kindred_cli::connect::RpcContext as _;
 use kindred_client::{Client, Error};
 use kindred_core::id::{ClusterId, hex};
@@ -63,6 +64,10 @@ impl<'a> Target<'a> {
         let started = Instant::now();
         let now_us = move || u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX);
         let recorder = Arc::new(Recorder::to_file(&history, now_us)?);
+        // Another program configures the cluster and injects its faults.
+        for step in [IN_MEMORY, FAULTS_UNRECORDED] {
+            recorder.note("cluster", Note::Step { name: step.into(), ms: 0 });
+        }
         let addresses = self.args.cluster.addresses();
         let connect = |addresses: &[String]| Client::connect(self.net.clone(), addresses);
         let nodes = addresses.chunks(1).cycle().take(addresses.len().max(CONNECTIONS_MIN));

@@ -1210,7 +1210,8 @@ export const Pairing: GenService<{
    * Opens a ticket. The companion's device key signs the proof, which names neither an account nor a session. A retry
    * with the same request id in the same region returns the same ticket. The reply does not reveal whether an account
    * exists: a request for an unknown account also gets a code. The linking policy may refuse the request with
-   * CLIENT_OUTDATED or CALLER_NOT_ALLOWED.
+   * CLIENT_OUTDATED or CALLER_NOT_ALLOWED. Until its scan, a QR ticket may be lost if a node fails. Its watch then
+   * fails with TICKET_NOT_FOUND, and the companion opens another with the same key and a new request id.
    *
    * @generated from rpc kindred.pairing.v1.Pairing.OpenTicket
    */

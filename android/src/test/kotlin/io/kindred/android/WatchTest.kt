@@ -32,6 +32,27 @@ class WatchTest {
     }
 
     @Test
+    fun `a planned restart of the gateway is no outage`() = test {
+        fun start(port: String) = Cluster.start("gateway", "--open-registration", "--listen", "127.0.0.1:$port")
+        val first = start("0")
+        val port = first.port()
+        val device = Phone(url = "http://127.0.0.1:$port")
+        device.kindred.signIn(newAccount())
+        device.kindred.gateway.restartGrace = DEADLINE
+        val events = Channel<AccountEvent>(Channel.UNLIMITED)
+        val watching = launch { device.kindred.watch().collect(events::send) }
+        events.next<AccountEvent.Updated>()
+        suspend fun linkWithoutOutage() {
+            device.link()
+            val event = events.next<AccountEvent> { it is AccountEvent.DeviceAdded || it is AccountEvent.Reconnecting }
+            assertTrue("$event", event is AccountEvent.DeviceAdded)
+        }
+        first.use { linkWithoutOutage() }
+        start(port).use { linkWithoutOutage() }
+        watching.cancel()
+    }
+
+    @Test
     fun `a watch reports a code, the new device, a recovery and the sign-out`() = test {
         val purposes = mutableListOf<Purpose>()
         phone.prompt = SignaturePrompt { purposes.add(it.purpose) }

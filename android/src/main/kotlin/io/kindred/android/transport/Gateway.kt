@@ -2,6 +2,7 @@ package io.kindred.android.transport
 
 import io.kindred.android.KindredException
 import io.kindred.android.Limits
+import kotlinx.coroutines.delay
 import kotlinx.coroutines.flow.Flow
 import kotlinx.coroutines.flow.catch
 import kotlinx.coroutines.flow.emitAll
@@ -26,12 +27,14 @@ internal class Gateway(base: HttpUrl, http: OkHttpClient) {
     /** Sent with every call. */
     @Volatile var headers = emptyMap<String, String>()
 
-    // Tests change these three, so that they neither depend on the machine's speed nor wait long.
+    // Tests change these, so that they neither depend on the machine's speed nor wait long.
     @Volatile var optionalStep = Limits.OPTIONAL_STEP
 
     @Volatile var codeRequest = Limits.CODE_REQUEST
 
     @Volatile var streamIdle = Limits.STREAM_IDLE
+
+    @Volatile var restartGrace = Limits.RESTART_GRACE
 
     private val grpc = GrpcWeb(url, http) { dpopNonces.keep(base.origin, it) }
 
@@ -61,6 +64,7 @@ internal class Gateway(base: HttpUrl, http: OkHttpClient) {
     fun <Reply : Any> watch(call: Call<Reply>, newOperation: () -> Operation): Flow<StreamItem<Reply>> = flow {
         var retries = Retries(call)
         var pollingEnd = TimeSource.Monotonic.markNow()
+        var graceEnd = TimeSource.Monotonic.markNow()
         while (true) {
             val start = TimeSource.Monotonic.markNow()
             var failure: KindredException? = null
@@ -84,8 +88,17 @@ internal class Gateway(base: HttpUrl, http: OkHttpClient) {
                 continue
             }
             val outage = retries.triage(error, newOperation()) ?: continue
-            emit(StreamItem.Retrying(outage))
-            retries.backoff.wait(outage.retryAfter)
+            val reconnect = outage.metadata["reconnect"]
+            if (reconnect == "now" && graceEnd.hasPassedNow()) {
+                graceEnd = TimeSource.Monotonic.markNow() + restartGrace
+                retries = Retries(call)
+                continue
+            }
+            // The gateway is back, and knows better than the backoff when it will have room.
+            if (reconnect == "paced") retries = Retries(call)
+            val pause = retries.backoff.next(outage.retryAfter)
+            if ((graceEnd - pause).hasPassedNow()) emit(StreamItem.Retrying(outage))
+            delay(pause)
         }
     }
 

@@ -5,33 +5,46 @@ use anyhow::Context as _;
 use kindred_cli::output::Exit;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
-/// The cluster gets one processor however large the machine is, because the generator has one thread.
-pub(super) struct CpuSplit {
+/// The cluster gets one processor however large the machine is, because the generator has one thread. On drop, the
+/// thread gets all its processors back.
+pub(crate) struct CpuSplit {
+    all: CpuSet,
     cluster: CpuSet,
     generator: CpuSet,
 }
 
 impl CpuSplit {
-    pub(super) fn new() -> anyhow::Result<Self> {
-        let mut generator = sched_getaffinity(None).context("read the processor affinity")?;
+    pub(crate) fn new() -> anyhow::Result<Self> {
+        let all = sched_getaffinity(None).context("read the processor affinity")?;
+        let mut generator = all;
         let first = (0..CpuSet::MAX_CPU).find(|cpu| generator.is_set(*cpu)).filter(|_| generator.count() > 1);
         let first = first.ok_or_else(|| Exit::usage("this benchmark needs at least two processors"))?;
         let mut cluster = CpuSet::new();
         cluster.set(first);
         generator.unset(first);
-        Ok(Self { cluster, generator })
+        Ok(Self { all, cluster, generator })
     }
 
-    pub(super) fn cluster_processors(&self) -> u32 {
+    pub(crate) fn cluster_processors(&self) -> u32 {
         self.cluster.count()
     }
 
+    pub(crate) fn generator_processors(&self) -> u32 {
+        self.generator.count()
+    }
+
     /// Moves the calling thread, and the processes and threads that it starts, to the cluster's processor.
-    pub(super) fn enter_cluster(&self) -> anyhow::Result<()> {
+    pub(crate) fn enter_cluster(&self) -> anyhow::Result<()> {
         sched_setaffinity(None, &self.cluster).context("set the processor affinity")
     }
 
-    pub(super) fn enter_generator(&self) -> anyhow::Result<()> {
+    pub(crate) fn enter_generator(&self) -> anyhow::Result<()> {
         sched_setaffinity(None, &self.generator).context("set the processor affinity")
+    }
+}
+
+impl Drop for CpuSplit {
+    fn drop(&mut self) {
+        let _ = sched_setaffinity(None, &self.all);
     }
 }

@@ -1,0 +1,180 @@
+//! Paces the calls of returning devices. They start in batches, which grow for as long as they build no queue. While a
+//! user waits for an unlink or a pairing, each batch is followed by a pause that is as long as the batch took. A limit
+//! on concurrency alone would use all the CPU that is left, here and on the nodes, and every hop of the user's call
+//! would then queue.
+//!
+//! **Invariant:** neither a slow shard (P5) nor users' calls hold back the next batch for more than twice
+//! [`BATCH_WAIT_MAX`].
+
+mod backlog;
+mod batch_size;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use self::backlog::{Backlog, RETRY_MIN};
+use self::batch_size::BatchSize;
+
+/// A slower batch may only be waiting for a distant region.
+const BATCH_WAIT_MAX: Duration = Duration::from_millis(10);
+/// The queueing delay that batches may cause, if a user has called within [`USER_MEMORY`], and otherwise.
+const SHARED_DELAY_MAX: Duration = Duration::from_millis(3);
+const SOLE_DELAY_MAX: Duration = Duration::from_millis(25);
+const USER_MEMORY: Duration = Duration::from_secs(5);
+/// A user's call counts for this much longer, because a device may follow it with the next at once.
+const USER_LINGER: Duration = Duration::from_millis(1);
+/// A batch that has not filled in this time marks the end of a wave. The next wave starts with small batches.
+const WAVE_GAP: Duration = Duration::from_secs(1);
+/// The most calls that may wait: in all, and as a multiple of the largest batch.
+const WAITING_MAX: usize = 4_096;
+const WAITING_BATCHES: usize = 128;
+/// A call starts or is refused well within the 10 s that the SDKs allow for an attempt.
+const WAIT_MAX: Duration = Duration::from_secs(6);
+/// The most calls that may be in progress ahead of the queue: in all, and as a multiple of the largest batch.
+const OVERTAKING_MAX: usize = 32;
+const OVERTAKING_BATCHES: usize = 4;
+
+pub(crate) struct Pacer {
+    /// The queue of this lock is the queue of the calls.
+    batch: tokio::sync::Mutex<Batch>,
+    size: Mutex<BatchSize>,
+    backlog: Mutex<Backlog>,
+    users: Mutex<Users>,
+    waiting: Semaphore,
+    waiting_max: usize,
+    overtaking: Semaphore,
+}
+
+struct Batch {
+    began: Instant,
+    calls: u32,
+    /// Gains a permit for each call that has finished.
+    finished: Arc<Semaphore>,
+}
+
+impl Batch {
+    fn new() -> Self {
+        Self { began: Instant::now(), calls: 0, finished: Arc::new(Semaphore::new(0)) }
+    }
+}
+
+#[derive(Default)]
+struct Users {
+    calls: usize,
+    last_ended: Option<Instant>,
+}
+
+/// Makes returning devices give way until it is dropped.
+pub(crate) struct UserCall<'a>(&'a Pacer);
+
+impl Drop for UserCall<'_> {
+    fn drop(&mut self) {
+        let mut users = self.0.users.lock();
+        users.calls -= 1;
+        users.last_ended = Some(Instant::now());
+    }
+}
+
+impl Pacer {
+    pub(crate) fn new(batch_size_max: usize) -> Self {
+        let batch_size_max = batch_size_max.max(1);
+        let waiting_max = WAITING_MAX.min(batch_size_max * WAITING_BATCHES);
+        Self {
+            batch: tokio::sync::Mutex::new(Batch::new()),
+            size: Mutex::new(BatchSize::new(batch_size_max, Instant::now())),
+            backlog: Mutex::new(Backlog::new(Instant::now())),
+            users: Mutex::default(),
+            waiting: Semaphore::new(waiting_max),
+            waiting_max,
+            overtaking: Semaphore::new(OVERTAKING_MAX.min(batch_size_max * OVERTAKING_BATCHES)),
+        }
+    }
+
+    pub(crate) fn give_way(&self) -> UserCall<'_> {
+        self.users.lock().calls += 1;
+        UserCall(self)
+    }
+
+    /// Runs the call in its turn. If too many wait, fails with a retry delay and does not start it.
+    ///
+    /// A call that `may_overtake` starts at once, unless too many such calls are in progress. Then it queues like any
+    /// other, so a false claim gains little. A user waits for it, so a refusal does not send it behind the backlog.
+    pub(crate) async fn run<B, F: Future<Output = http::Response<B>>>(
+        &self,
+        may_overtake: bool,
+        start: impl FnOnce() -> F,
+    ) -> Result<F::Output, Duration> {
+        if may_overtake && let Ok(_overtaking) = self.overtaking.try_acquire() {
+            return Ok(Box::pin(start()).await);
+        }
+        let retry_after = || match may_overtake {
+            true => RETRY_MIN,
+            false => self.backlog.lock().refuse(self.queued(), Instant::now()),
+        };
+        let place = self.place_in_queue().ok_or_else(retry_after)?;
+        let finished = timeout(WAIT_MAX, self.join_batch()).await.map_err(|_| retry_after())?;
+        drop(place);
+        let started = Instant::now();
+        self.backlog.lock().record_start(started);
+        let response = Box::pin(start()).await;
+        // Only a failure has its status in the headers. It may be quick although the nodes are overloaded.
+        if !response.headers().contains_key(tonic::Status::GRPC_STATUS) {
+            let delay_max = self.delay_max();
+            self.size.lock().record(started.elapsed(), delay_max, Instant::now());
+        }
+        finished.add_permits(1);
+        Ok(response)
+    }
+
+    fn queued(&self) -> usize {
+        self.waiting_max - self.waiting.available_permits()
+    }
+
+    fn place_in_queue(&self) -> Option<SemaphorePermit<'_>> {
+        self.waiting.try_acquire().ok().filter(|_| self.queued() <= self.backlog.lock().queue_length())
+    }
+
+    /// Returns [`Batch::finished`].
+    async fn join_batch(&self) -> Arc<Semaphore> {
+        let mut batch = self.batch.lock().await;
+        let age = batch.began.elapsed();
+        let size = self.size.lock().get();
+        if age > WAVE_GAP {
+            self.size.lock().reset();
+            *batch = Batch::new();
+        } else if batch.calls as usize >= size {
+            self.finish(&batch).await;
+            let has_filled_promptly = age <= self.delay_max();
+            self.size.lock().adapt(has_filled_promptly, Instant::now());
+            *batch = Batch::new();
+        }
+        batch.calls += 1;
+        batch.finished.clone()
+    }
+
+    /// Waits for half of the calls, because the others may be those of slow shards, and then for users' calls.
+    async fn finish(&self, batch: &Batch) {
+        let half = batch.finished.acquire_many(batch.calls.div_ceil(2));
+        drop(timeout_at(batch.began + BATCH_WAIT_MAX, half).await);
+        let batch_time = (2 * batch.began.elapsed()).min(BATCH_WAIT_MAX);
+        let pause_ends = batch.began + 2 * batch_time;
+        while Instant::now() < pause_ends && self.has_user_within(USER_LINGER) {
+            sleep(USER_LINGER).await;
+        }
+    }
+
+    fn delay_max(&self) -> Duration {
+        if self.has_user_within(USER_MEMORY) { SHARED_DELAY_MAX } else { SOLE_DELAY_MAX }
+    }
+
+    fn has_user_within(&self, time: Duration) -> bool {
+        let users = self.users.lock();
+        users.calls > 0 || users.last_ended.is_some_and(|ended| ended.elapsed() < time)
+    }
+}

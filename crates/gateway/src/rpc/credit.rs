@@ -1,0 +1,57 @@
+//! Keeps the users for whom the nodes have no room away from them (docs/design/overload-and-rollouts.md#credit).
+
+use bytes::Bytes;
+use futures::{StreamExt as _, stream};
+use kindred_admission::{AddressPrefix, CREDIT_METADATA, Scope};
+use kindred_wire::pb::status::v1::DiagnoseRequest;
+use kindred_wire::reason::Reason;
+use kindred_wire::status::{Failure, SCOPE};
+use tonic::Response;
+
+use super::{Call, CallResult, decode, encode};
+use crate::quota::Lane;
+use crate::request::Rejection;
+
+impl Call {
+    /// Forwards an `OpenTicket` if its device gets a turn. An overload costs the client's address nothing (P7).
+    pub(super) async fn forward_in_turn(&self, device: &[u8], message: Bytes) -> CallResult {
+        let room = &self.state.waiting_room;
+        if let Err(retry_after) = room.enter(device, Some(AddressPrefix::of(self.client))).await {
+            self.refund();
+            return Err(Rejection::Credit { retry_after }.into_status());
+        }
+        let mut metadata = self.metadata()?;
+        if let Ok(claim) = room.claim().to_string().parse() {
+            metadata.insert(CREDIT_METADATA, claim);
+        }
+        let result = self.state.cluster.call_for_credit(self.method, message, metadata, room).await;
+        match &result {
+            Ok(_) => room.leave(device),
+            Err(error) if Reason::of(error) == Some(Reason::Overloaded) => self.refund(),
+            Err(_) => {}
+        }
+        result
+    }
+
+    fn refund(&self) {
+        self.state.quotas.calls(Lane::NewPairing).rate.refund(self.client);
+        self.state.quotas.anonymous_write_rate.refund(self.client);
+    }
+
+    pub(super) async fn get_summary(&self, message: Bytes) -> CallResult {
+        if !self.state.waiting_room.is_limited() {
+            return self.forward(message).await;
+        }
+        let reply = self.state.summary.get(&self.state, self.client).await?;
+        Ok(Response::new(stream::iter([Ok(encode(&reply))]).boxed()))
+    }
+
+    /// A user in line needs no analysis. From this refusal, every SDK concludes that the service is too busy.
+    pub(super) async fn diagnose(&self, message: Bytes) -> CallResult {
+        let is_limited = self.state.waiting_room.is_limited();
+        if is_limited && decode::<DiagnoseRequest>(&message)?.error == Reason::Overloaded.name() {
+            return Err(Failure::new(Reason::Overloaded).with(SCOPE, Scope::Node.name()).into());
+        }
+        self.forward(message).await
+    }
+}

@@ -1,0 +1,123 @@
+//! Replies about tickets in a leader's memory, which the reference model does not see (I57).
+
+use std::collections::BTreeMap;
+
+use kindred_check::Operation;
+use kindred_check::checkers::pairing::held_tickets::{ELECTION_US, may_be_held};
+use kindred_check::checkers::pairing::ticket_availability::{FIRST_REF_US, TICKET_KEY_INFIX};
+use kindred_check::timeline::{Op, Timeline};
+use kindred_core::cluster::shard_map::ShardMap;
+use kindred_core::id::ShardId;
+use kindred_core::model::Ticket;
+use kindred_model::conformance::State;
+use kindred_model::spec::Subject;
+
+use super::past::{Past, Span, When, ticket_id};
+use super::tickets::named_ticket;
+use super::{Claim, Expectation, require};
+
+/// The first entry of a term, with the shard map at that time.
+pub struct Election {
+    pub at_us: u64,
+    pub shard: ShardId,
+    pub map: ShardMap,
+}
+
+pub struct HeldTickets<'a> {
+    past: &'a Past<'a>,
+    elections: &'a [Election],
+    operations: Vec<&'a Op<'a>>,
+    /// The tickets that may have been held, each with the time of its device's first request.
+    opened: BTreeMap<&'a str, u64>,
+}
+
+impl<'a> HeldTickets<'a> {
+    pub fn new(past: &'a Past<'a>, timelines: &'a [Timeline<'a>; 2], elections: &'a [Election]) -> Self {
+        let operations: Vec<_> = timelines.iter().flat_map(|timeline| &timeline.operations).collect();
+        let mut first_calls = BTreeMap::new();
+        let mut opened = BTreeMap::new();
+        for op in &operations {
+            let Operation::Open { device_key } = op.op else { continue };
+            let first_us = *first_calls.entry(device_key).or_insert(op.called_us);
+            if let Some(ticket) = op.answer().and_then(|answer| answer.ticket.as_deref())
+                && may_be_held(&timelines[0], first_us, op.done_us)
+            {
+                opened.entry(ticket).or_insert(first_us);
+            }
+        }
+        Self { past, elections, operations, opened }
+    }
+
+    /// Whether a ticket in memory explains a reply that the log does not.
+    pub fn explains(&self, op: &Op<'_>) -> bool {
+        let Some(id) = named_ticket(op.op).or_else(|| op.answer()?.ticket.as_deref()) else { return false };
+        let span = op.into();
+        match (op.op, op.reason()) {
+            (Operation::Open { device_key }, None) => {
+                self.may_be_in(id, "OPEN", span)
+                    && self.stored(id, span, When::After).flatten().all(|it| it.device_key.to_string() == *device_key)
+            }
+            (Operation::Cancel { .. }, None) | (_, Some("TICKET_CANCELLED")) => self.may_be_in(id, "CANCELLED", span),
+            (_, Some("TICKET_EXPIRED")) => self.may_be_in(id, "EXPIRED", span),
+            (_, Some("NEW_TICKET")) => self.may_be_in(id, "OPEN", span) && self.is_key_retired(span),
+            _ => false,
+        }
+    }
+
+    /// Like [`Self::explains`], for a reply to GetTicket.
+    pub fn explains_lookup(&self, expectation: &Expectation) -> bool {
+        let Claim::Ticket { id, state, .. } = &expectation.claim else { return false };
+        self.may_be_in(&id.to_string(), state, expectation.span)
+    }
+
+    /// A new ticket is missing only if it was not in the log, and its own shard has had an election.
+    pub fn check_loss(&self, op: &Op<'_>) -> Result<(), String> {
+        let Some((id, first_us)) = named_ticket(op.op).and_then(|id| self.opened.get_key_value(id)) else {
+            return Ok(());
+        };
+        let is_missing = op.reason() == Some("TICKET_NOT_FOUND") && op.done_us < first_us + FIRST_REF_US;
+        if !is_missing || self.is_key_retired(op.into()) {
+            return Ok(());
+        }
+        require(self.may_be_in(id, "OPEN", op.into()), "the ticket was in the log")?;
+        let is_cause = |it: &Election| {
+            (first_us.saturating_sub(ELECTION_US)..=op.done_us).contains(&it.at_us)
+                && ticket_id(id).and_then(|id| it.map.ticket(&id)) == Some(it.shard)
+        };
+        require(self.elections.iter().any(is_cause), "the ticket's shard had kept its leader")
+    }
+
+    /// Whether the ticket may have been in memory in this state during the call. One that has ended is never scanned.
+    fn may_be_in(&self, id: &str, state: &str, span: Span) -> bool {
+        let stays_unscanned = || self.stored(id, span, When::After).flatten().all(Ticket::is_unscanned);
+        let is_cancel = |op: &Operation| matches!(op, Operation::Cancel { ticket } if ticket == id);
+        self.opened.contains_key(id)
+            && self.stored(id, span, When::During).any(|ticket| ticket.is_none())
+            && match state {
+                "OPEN" => true,
+                "CANCELLED" => self.was_called(span, is_cancel) && stays_unscanned(),
+                // The history's checker `expired_early` judges the time.
+                "EXPIRED" => stays_unscanned(),
+                _ => false,
+            }
+    }
+
+    fn stored(&self, id: &str, span: Span, when: When) -> impl Iterator<Item = Option<&'a Ticket>> {
+        let states = ticket_id(id).map(|id| self.past.states(&Subject::Ticket(id), span, when));
+        states.into_iter().flatten().map(|state| match state {
+            Some(State::Ticket(pairing)) => pairing.ticket.as_ref(),
+            _ => None,
+        })
+    }
+
+    fn is_key_retired(&self, span: Span) -> bool {
+        self.was_called(
+            span,
+            |op| matches!(op, Operation::TurnKey { key, retires: true } if key.contains(TICKET_KEY_INFIX)),
+        )
+    }
+
+    fn was_called(&self, span: Span, is_match: impl Fn(&Operation) -> bool) -> bool {
+        self.operations.iter().any(|op| op.called_us <= span.done_us && is_match(op.op))
+    }
+}

@@ -1,0 +1,67 @@
+//! Judges each vote and read as it happens. A history shows a wrong one only if a rare race follows it.
+
+mod leases;
+mod reads;
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+use kindred_replica::Replica;
+use kindred_replica::audit::{self, Auditor, Start, Step};
+
+use crate::world::World;
+
+pub(super) const LEASE_RULE: &str = "lease_ignored";
+pub(super) const READ_RULE: &str = "read_unconfirmed";
+
+enum Verdict {
+    Passed,
+    Excused,
+    Failed(String),
+}
+
+#[derive(Clone, Default)]
+pub(in crate::world) struct Consensus(Rc<RefCell<State>>);
+
+#[derive(Default)]
+struct State {
+    leases: leases::Leases,
+    reads: reads::Reads,
+    /// Those of the current simulation step, with their rules.
+    verdicts: Vec<(&'static str, Verdict)>,
+}
+
+impl Consensus {
+    pub(in crate::world) fn install(&self) {
+        audit::install(self.clone());
+    }
+}
+
+impl Auditor for Consensus {
+    fn on_step(&self, node: &str, replica: &Replica, start: &Start, step: &Step<'_>) {
+        let State { leases, reads, verdicts } = &mut *self.0.borrow_mut();
+        verdicts.extend(leases.judge(node, replica, start, step).map(|verdict| (LEASE_RULE, verdict)));
+        verdicts.extend(reads.judge(node, replica, start, step).map(|verdict| (READ_RULE, verdict)));
+    }
+
+    fn on_leader_stream(&self, node: &str, leader: &str, number: u64, is_open: bool) {
+        self.0.borrow_mut().leases.on_leader_stream(node, leader, number, is_open);
+    }
+}
+
+impl World {
+    pub(super) fn check_consensus(&mut self) {
+        let verdicts = std::mem::take(&mut self.checks.consensus.0.borrow_mut().verdicts);
+        for (rule, verdict) in verdicts {
+            self.judges(rule, matches!(verdict, Verdict::Excused));
+            if let Verdict::Failed(detail) = verdict {
+                self.report(rule, detail);
+            }
+        }
+    }
+}
+
+fn is_majority(voters: &BTreeSet<u64>, agrees: impl Fn(u64) -> bool) -> bool {
+    2 * voters.iter().filter(|voter| agrees(**voter)).count() > voters.len()
+}
