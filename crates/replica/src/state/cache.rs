@@ -61,11 +61,12 @@ impl SessionIndex {
     }
 }
 
-/// A [`Record`] as one pointer.
+/// A [`Record`] as one word.
 #[derive(Clone)]
 enum Cached {
     Account(Arc<Account>),
     Ticket(Arc<Ticket>),
+    EventSequence(u64),
     Other(Arc<Record>),
 }
 
@@ -74,6 +75,7 @@ impl From<Record> for Cached {
         match record {
             Record::Account(account) => Self::Account(account),
             Record::Ticket(ticket) => Self::Ticket(ticket),
+            Record::EventSequence(sequence) => Self::EventSequence(sequence),
             other => Self::Other(Arc::new(other)),
         }
     }
@@ -84,6 +86,7 @@ impl From<Cached> for Record {
         match cached {
             Cached::Account(account) => Self::Account(account),
             Cached::Ticket(ticket) => Self::Ticket(ticket),
+            Cached::EventSequence(sequence) => Self::EventSequence(sequence),
             Cached::Other(other) => Arc::unwrap_or_clone(other),
         }
     }
@@ -146,7 +149,10 @@ impl RecordCache {
 
 /// Whether the key's record is cached. Only those likely to be read again soon are.
 fn is_cacheable(key: &Key) -> bool {
-    matches!(key, Key::Shard | Key::RegionKeys | Key::Directory(_) | Key::Account(_) | Key::Ticket(_))
+    matches!(
+        key,
+        Key::Shard | Key::RegionKeys | Key::Directory(_) | Key::Account(_) | Key::Ticket(_) | Key::EventSequence(_)
+    )
 }
 
 /// Estimates the memory of a record, with its key.
@@ -158,6 +164,7 @@ impl Weighter<CacheKey, Cached> for Weight {
         const BASE: usize = 1024;
         const SESSION: usize = 640;
         const AUDIT_EVENT: usize = 160;
+        const EVENT_SEQUENCE: usize = 192;
         let bytes = match record {
             Cached::Account(account) => {
                 BASE + SESSION * account.sessions.len() + AUDIT_EVENT * account.audit_trail.len()
@@ -166,6 +173,7 @@ impl Weighter<CacheKey, Cached> for Weight {
                 TicketState::Approved { envelope, .. } | TicketState::Linked { envelope, .. } => BASE + envelope.len(),
                 _ => BASE,
             },
+            Cached::EventSequence(_) => EVENT_SEQUENCE,
             Cached::Other(_) => BASE,
         };
         bytes as u64
