@@ -160,17 +160,19 @@ impl Endings {
         }
     }
 
-    /// Remembers the steps in `events`, if some nodes do not apply them.
+    /// Remembers the steps in `events` that some nodes do not apply.
     pub(in crate::health) fn remember_progress(&self, events: &[Event]) {
-        if !self.shards.upgrade().is_some_and(|shards| misses_steps(shards.as_ref())) {
-            return;
-        }
+        let Some(shards) = self.shards.upgrade().filter(|shards| misses_steps(shards.as_ref())) else { return };
+        let is_partial = shards.registry().is_partial();
         let now_ms = self.counts.now_ms();
         let mut progress = self.progress.lock();
         for event in events {
             let Event::Ticket(event) = event else { continue };
-            let (reached, attempts) = progress_of(event);
-            attempts.for_each(|attempt| _ = progress.insert(now_ms, attempt ^ reached as u64));
+            // From its scan on, a ticket's steps are in the log.
+            if is_partial || event.approver.is_none() {
+                let (reached, attempts) = progress_of(event);
+                attempts.for_each(|attempt| _ = progress.insert(now_ms, attempt ^ reached as u64));
+            }
         }
     }
 
