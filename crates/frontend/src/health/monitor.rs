@@ -16,7 +16,7 @@ use tonic::metadata::MetadataMap;
 use super::counting::callers::{Caller, Callers, request_labels};
 use super::counting::counts::Counts;
 use super::counting::endings::Endings;
-use super::counting::events::count_event;
+use super::counting::events::count_events;
 use super::counting::handoffs::Handoffs;
 use super::gateways::Gateways;
 use super::history::HealthHistory;
@@ -103,10 +103,8 @@ impl HealthObserver for Monitor {
         if is_proposer {
             self.endings.remember_progress(events);
         }
-        for event in events {
-            self.tickets.note_event(event);
-            count_event(self, shard, event, is_proposer);
-        }
+        events.iter().for_each(|event| self.tickets.note_event(event));
+        count_events(self, shard, events, is_proposer);
     }
 
     fn answer(&self, request: HealthRequest) -> HealthReply {

@@ -18,16 +18,37 @@ use super::sessions::count_sign_out;
 use crate::health::OIDC_PLATFORM;
 use crate::health::monitor::Monitor;
 
-/// Every replica sees `event`, and `is_proposer` is true on at most one.
-pub(in crate::health) fn count_event(monitor: &Monitor, shard: ShardId, event: &Event, is_proposer: bool) {
-    match event {
-        Event::Ticket(event) => count_ticket(monitor, event, is_proposer),
-        Event::HandoffBegan { companion, is_first } => monitor.handoffs.began(shard, companion, *is_first, is_proposer),
-        Event::HandoffEnded(end) => monitor.handoffs.ended(shard, end, is_proposer),
-        Event::Linked(link) if is_proposer => count_link(monitor, shard, link),
-        Event::SignedOut(sign_out) if is_proposer => count_sign_out(monitor, sign_out),
-        Event::Linked(_) | Event::SignedOut(_) => {}
+/// Every replica sees `events`, and `is_proposer` is true on at most one.
+pub(in crate::health) fn count_events(monitor: &Monitor, shard: ShardId, events: &[Event], is_proposer: bool) {
+    let mut events = events.iter().peekable();
+    while let Some(event) = events.next() {
+        match event {
+            Event::Ticket(event) => {
+                let linked_ms = events.peek().and_then(|next| linked_at_once(event, next));
+                if linked_ms.is_some() {
+                    events.next();
+                }
+                count_ticket(monitor, event, linked_ms, is_proposer);
+            }
+            Event::HandoffBegan { companion, is_first } => {
+                monitor.handoffs.began(shard, companion, *is_first, is_proposer)
+            }
+            Event::HandoffEnded(end) => monitor.handoffs.ended(shard, end, is_proposer),
+            Event::Linked(link) if is_proposer => count_link(monitor, shard, link),
+            Event::SignedOut(sign_out) if is_proposer => count_sign_out(monitor, sign_out),
+            Event::Linked(_) | Event::SignedOut(_) => {}
+        }
     }
+}
+
+/// The time from opening to link, if `event` is an approval and `next` its link. The two have the same origin, and
+/// describing that costs more than counting, so they are counted together.
+fn linked_at_once(event: &TicketEvent, next: &Event) -> Option<u64> {
+    let Event::Ticket(next) = next else { return None };
+    let (TicketStep::Approved { .. }, TicketStep::Linked { since_open_ms }) = (&event.step, &next.step) else {
+        return None;
+    };
+    (event.ticket == next.ticket).then_some(*since_open_ms)
 }
 
 fn count_link(monitor: &Monitor, shard: ShardId, link: &Link) {
@@ -60,7 +81,7 @@ fn answer(step: &TicketStep) -> Option<StepResult> {
     }
 }
 
-fn count_ticket(monitor: &Monitor, event: &TicketEvent, is_proposer: bool) {
+fn count_ticket(monitor: &Monitor, event: &TicketEvent, linked_ms: Option<u64>, is_proposer: bool) {
     let counts = &monitor.counts;
     answer(&event.step).into_iter().for_each(|result| counts.count_answer(event.ticket, result));
     // An unfinished scan counts on the node that counted the scan, even after a change of leader. Otherwise a node
@@ -77,7 +98,7 @@ fn count_ticket(monitor: &Monitor, event: &TicketEvent, is_proposer: bool) {
         return;
     }
     let origin = ticket_origin(&event.ticket, &event.device, event.terms.as_ref());
-    let Some(approver) = event.approver.clone() else { return count_step(counts, origin, event) };
+    let Some(approver) = event.approver.clone() else { return count_step(counts, origin, event, linked_ms) };
     if matches!(event.step, TicketStep::Scanned { .. }) {
         counts.add_own_scan(event.ticket, event.ttl_ms);
         // The account's leader counts the handoff.
@@ -97,12 +118,12 @@ fn count_ticket(monitor: &Monitor, event: &TicketEvent, is_proposer: bool) {
             counts.count_after(event.ttl_ms, &origin, &[Observation::ScanDue]);
         }
         if is_proposer {
-            count_step(&counts, origin, &event);
+            count_step(&counts, origin, &event, linked_ms);
         }
     });
 }
 
-fn count_step(counts: &Counts, origin: Origin, event: &TicketEvent) {
+fn count_step(counts: &Counts, origin: Origin, event: &TicketEvent, linked_ms: Option<u64>) {
     let (observation, stage, ms) = match &event.step {
         TicketStep::Opened { is_code: false } => return counts.count(&origin, &[Observation::Opened]),
         TicketStep::Opened { .. } => return counts.count(&origin, &[Observation::Opened, Observation::OpenedByCode]),
@@ -124,7 +145,15 @@ fn count_step(counts: &Counts, origin: Origin, event: &TicketEvent) {
             return;
         }
     };
+    let step = succeeded(observation, stage, ms);
+    match linked_ms {
+        Some(ms) => counts.count(&origin, [step, succeeded(Observation::Linked, Stage::Link, ms)].as_flattened()),
+        None => counts.count(&origin, &step),
+    }
+}
+
+fn succeeded(observation: Observation, stage: Stage, ms: u64) -> [Observation; 3] {
     // The funnel's later latencies include earlier steps.
     let success = Observation::Step(Step::of_stage(stage), StepResult::Succeeded((stage == Stage::Scan).then_some(ms)));
-    counts.count(&origin, &[observation, Observation::Latency { stage, ms }, success]);
+    [observation, Observation::Latency { stage, ms }, success]
 }
