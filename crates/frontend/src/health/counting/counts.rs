@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 
 use super::callers::{Caller, Callers};
 use super::endings::repeat_key;
-use super::export::export;
+use super::export::Exporter;
 use crate::metrics;
 
 pub(crate) struct Counts {
@@ -36,6 +36,7 @@ pub(crate) struct Counts {
     /// The companions of recent tickets.
     pub(in crate::health) openers: Arc<Callers>,
     recorder: Mutex<Recorder>,
+    exporter: Mutex<Exporter>,
     trials: Mutex<TrialLedger>,
     /// The endings that this node has counted.
     counted: Mutex<RecentKeys>,
@@ -55,6 +56,7 @@ impl Counts {
             clock_offset_ms: env.clock.wall_ms().saturating_sub(env.clock.monotonic_ms()),
             openers: Arc::new(Callers::new(shards, |openers| HealthRequest { openers, ..Default::default() })),
             recorder: Mutex::default(),
+            exporter: Mutex::default(),
             trials: Mutex::default(),
             retries: Mutex::default(),
             counted: Mutex::new(RecentKeys::new(REPEAT_MS)),
@@ -91,7 +93,7 @@ impl Counts {
         let details = [opener.as_ref().map_or("", |opener| &opener.labels), &origin.labels];
         let attempt = Attempt::new(&origin.sources, &origin.ticket);
         self.recorder.lock().record_pairing(now_ms, delay_ms, &key, observations, &attempt, details);
-        observations.iter().for_each(|observation| export(&key, *observation));
+        observations.iter().for_each(|observation| self.exporter.lock().export(&key, *observation));
         if let Some(Arm { rollout, stage, is_candidate }) = origin.arm {
             let arm = ((rollout, stage, is_candidate), app.0);
             self.trials.lock().record(now_ms, delay_ms, arm, observations, &origin.sources);
