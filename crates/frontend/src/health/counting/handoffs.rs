@@ -203,7 +203,7 @@ impl Handoffs {
     /// Counts in the segment of the ticket that linked the companion, and returns that ticket's id.
     fn count(&self, shard: ShardId, key: &Key, observations: Vec<Observation>) -> Option<TicketId> {
         let shards = self.shards.upgrade()?;
-        let (origin, id) = handoff_origin(shards.as_ref(), shard, key)?;
+        let (origin, id, has_ticket) = handoff_origin(shards.as_ref(), shard, key)?;
         let origin = Origin { home: shards.map().home(shard).map(|home| home.0.into()), ..origin };
         // A new primary has no ticket, but may get history too.
         let Some(id) = id else {
@@ -213,7 +213,7 @@ impl Handoffs {
         let counts = self.counts.clone();
         let endings = self.endings.clone();
         let account = key.0.clone();
-        let is_remote = is_remote(shards.as_ref(), &id);
+        let is_remote = !has_ticket && is_remote(shards.as_ref(), &id);
         self.callers.when_known(id.0, move |caller| {
             let origin = Origin { ticket: id.0.into(), ..caller.describe(origin, account.as_bytes()) };
             match is_remote {
@@ -294,13 +294,13 @@ fn stalled_by(side: Side) -> &'static str {
     }
 }
 
-/// The segment of the ticket that linked the companion, and that ticket's id. If no local replica has the ticket,
-/// the cohort is not known.
+/// The segment of the ticket that linked the companion, that ticket's id, and whether a local replica has the ticket.
+/// Without it, the cohort is not known.
 fn handoff_origin(
     shards: &dyn Shards,
     shard: ShardId,
     (account, companion): &Key,
-) -> Option<(Origin, Option<TicketId>)> {
+) -> Option<(Origin, Option<TicketId>, bool)> {
     let query = Query::Session(account.clone(), *companion);
     let Answer::Session { status, .. } = read_local(shards, shard, query)? else { return None };
     let session = match status {
@@ -312,12 +312,13 @@ fn handoff_origin(
     if session.device.platform == OIDC_PLATFORM {
         return None;
     }
-    let origin = match session.ticket.and_then(|id| local_ticket(shards, &id)) {
+    let ticket = session.ticket.and_then(|id| local_ticket(shards, &id));
+    let origin = match &ticket {
         Some(ticket) => ticket_origin(&ticket.id, &ticket.requester.device, ticket.terms.as_ref()),
         None => {
             let region = session.ticket.map(|id| id.region()).or_else(|| shards.map().home(shard))?;
             origin(region, &session.device, session.policy_version, None)
         }
     };
-    Some((origin, session.ticket))
+    Some((origin, session.ticket, ticket.is_some()))
 }
