@@ -36,6 +36,8 @@ struct State {
 }
 
 struct Connection {
+    /// Whether the handshake has succeeded.
+    is_established: Arc<AtomicBool>,
     has_received: Arc<AtomicBool>,
     /// What `has_received` was at the start of this tick.
     has_answered: bool,
@@ -65,7 +67,13 @@ impl MonitoredNet {
         tolerance.tick();
         connections.retain(|connection| !connection.close.is_closed());
         let mut gravest = Finding::Nothing;
+        let is_answering = connections.iter().any(|it| it.has_answered || tolerance.is_answering(&it.silence));
         let is_hung = |connection: &mut Connection| {
+            // Behind a load balancer, one without a handshake may lead to a hung node although the others answer.
+            let may_be_queued = is_answering && connection.is_established.load(Ordering::Relaxed);
+            if may_be_queued && !connection.has_answered && connection.silence.excuse_tick() {
+                return false;
+            }
             let finding = tolerance.judge(&mut connection.silence, connection.has_answered, has_witness);
             gravest = gravest.max(finding);
             finding == Finding::Hung
@@ -85,10 +93,16 @@ impl Net for MonitoredNet {
         if Instant::now() < state.refuses_until {
             return sleep(REFUSAL_DELAY).map(|()| Err(io::Error::other(CAUSE))).boxed();
         }
+        let is_established = Arc::new(AtomicBool::new(false));
         let has_received = Arc::new(AtomicBool::new(false));
         let (close, closed) = oneshot::channel();
-        let silence = Silence::default();
-        state.connections.push(Connection { has_received: has_received.clone(), has_answered: false, silence, close });
+        state.connections.push(Connection {
+            is_established: is_established.clone(),
+            has_received: has_received.clone(),
+            has_answered: false,
+            silence: Silence::default(),
+            close,
+        });
         let mut hung = Box::pin(async move {
             if closed.await.is_err() {
                 // The address was removed, but its calls may finish.
@@ -103,6 +117,7 @@ impl Net for MonitoredNet {
                 cause = &mut hung => return Err(io::Error::other(cause)),
                 stream = dialled => stream?,
             };
+            is_established.store(true, Ordering::Relaxed);
             Ok(Stream::new(MonitoredStream { stream, has_received }).close_when(hung))
         })
     }
@@ -142,5 +157,38 @@ impl AsyncWrite for MonitoredStream {
     }
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kindred_wire::net::Tcp;
+
+    use super::*;
+
+    /// The tick at which a new connection that never answers is closed, if an older one answers in the given ticks.
+    async fn closed_at(is_established: bool, older_answers: impl Fn(u32) -> bool) -> Option<u32> {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let tcp: Arc<dyn Net> = Arc::new(Tcp);
+        let net = MonitoredNet::new(&tcp, Priority::Urgent);
+        let _older = net.dial(address.clone()).await.unwrap();
+        let mut dialled = net.dial(address);
+        let _newer = if is_established { Some((&mut dialled).await.unwrap()) } else { None };
+        let older = net.state.lock().connections[0].has_received.clone();
+        let newer = net.state.lock().connections[1].has_received.clone();
+        (1..100).find(|tick| {
+            older.store(older_answers(*tick), Ordering::Relaxed);
+            net.take_answered();
+            net.tick(true);
+            !net.state.lock().connections.iter().any(|it| Arc::ptr_eq(&it.has_received, &newer))
+        })
+    }
+
+    #[tokio::test]
+    async fn a_new_connection_gets_more_time_only_after_its_handshake_and_while_the_others_answer() {
+        assert_eq!(closed_at(true, |tick| tick % 3 == 1).await, Some(49));
+        assert_eq!(closed_at(false, |tick| tick % 3 == 1).await, Some(9));
+        assert_eq!(closed_at(true, |tick| tick == 1).await, Some(14));
     }
 }

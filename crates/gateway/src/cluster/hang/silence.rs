@@ -15,6 +15,9 @@ const HALF_LIFE_TICKS: u32 = 100;
 /// that node pauses, and in one just after.
 const WITNESSES_MIN: u32 = 3;
 const PROBE_EVERY_TICKS: u32 = 3;
+/// The extra time for the first answer after a handshake. Until a busy node has read a connection's first call, it
+/// gives that connection a low priority.
+const FIRST_ANSWER_TICKS: u32 = 40;
 
 /// How soon a busy node reads a connection.
 #[derive(Clone, Copy)]
@@ -51,6 +54,16 @@ pub(super) struct Silence {
     ticks: u32,
     witnesses: u32,
     has_ever_answered: bool,
+    excused_ticks: u32,
+}
+
+impl Silence {
+    /// Whether this tick counts as extra time for the first answer, and not as silence.
+    pub(super) fn excuse_tick(&mut self) -> bool {
+        let is_excused = !self.has_ever_answered && self.excused_ticks < FIRST_ANSWER_TICKS;
+        self.excused_ticks += u32::from(is_excused);
+        is_excused
+    }
 }
 
 /// How long the connections to one address may be silent. It grows with the node's distance and load.
@@ -71,6 +84,11 @@ impl Tolerance {
         if self.age_ticks == 0 {
             self.usual_ticks = (self.usual_ticks / 2).max(self.idle_ticks);
         }
+    }
+
+    /// Whether a connection has answered as recently as usual.
+    pub(super) fn is_answering(&self, silence: &Silence) -> bool {
+        silence.has_ever_answered && silence.ticks <= self.usual_ticks + 1
     }
 
     /// Advances a connection by one tick, in which it or another address may have answered.
