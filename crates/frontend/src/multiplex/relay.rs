@@ -42,9 +42,9 @@ const WATCH_ACCOUNT: &Method = row_of("/kindred.session.v1.Session/WatchAccount"
 const WATCH_TICKET: &Method = row_of("/kindred.pairing.v1.Pairing/WatchTicket");
 /// A longer `kid` names no key.
 const TOKEN_KEY_BYTES_MAX: usize = 256;
-/// The starts with a token that may wait in the node's low-priority queue. Pairings wait there too, so they overtake
-/// all other returning devices.
-const QUEUED_VALIDATIONS_MAX: usize = 4;
+/// The starts of relayed account watches that may wait in the node's low-priority queue. Pairings wait there too, so
+/// they overtake all other returning devices and resumed watches.
+const QUEUED_STARTS_MAX: usize = 4;
 const KEY_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct Start {
@@ -121,7 +121,7 @@ pub(super) struct Relay {
     router: Arc<ShardRouter>,
     signer: Arc<TokenSigner>,
     low_priority: LowPriorityQueue,
-    queued_validations: Semaphore,
+    queued_starts: Semaphore,
     validator: Validator,
     barriers: ReadBarriers,
     accounts: Arc<AccountWatcher>,
@@ -136,7 +136,7 @@ impl Relay {
             router: shared.router.clone(),
             signer: shared.signer.clone(),
             low_priority: shared.admission.low_priority.clone(),
-            queued_validations: Semaphore::new(QUEUED_VALIDATIONS_MAX),
+            queued_starts: Semaphore::new(QUEUED_STARTS_MAX),
             validator: Validator::new(shared),
             barriers: ReadBarriers::new(&shared.router),
             accounts: Arc::new(AccountWatcher::new(shared)),
@@ -156,7 +156,7 @@ impl Relay {
 
     async fn start_in_turn(self: Arc<Self>, start: Start, arrived_ms: u64) -> Started {
         let place = match &start.watch {
-            Watch::RelayedAccount { token, .. } if !token.is_empty() => self.queued_validations.acquire().await.ok(),
+            Watch::RelayedAccount { .. } => self.queued_starts.acquire().await.ok(),
             _ => None,
         };
         let started = async {

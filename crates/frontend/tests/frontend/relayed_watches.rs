@@ -167,6 +167,27 @@ async fn validations_share_their_reads_at_the_leader() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_pairing_overtakes_the_watches_that_resume() {
+    const RESUMED: u64 = 200;
+    let (cluster, phone) = Cluster::with_account("north").await;
+    let mut stream = Relayed::open(&cluster).await;
+    let request = Some(WatchAccountRequest {
+        account: raw(phone.account.as_bytes()),
+        from_set_version: 1,
+        home_region: "north".into(),
+        from_record_version: u64::MAX,
+    });
+    let resumed = pb::StartAccountWatch { request, known_set_version: 1, ..Default::default() };
+    (1..=RESUMED).for_each(|id| stream.send(id, Action::Account(resumed.clone()), ""));
+    // Each of these starts is answered in its first turn.
+    stream.send(RESUMED + 1, Action::Ticket(pb::StartTicketWatch::default()), "");
+    let steps = stream.steps_within(1).await;
+    assert_eq!(steps.len() as u64, RESUMED + 1, "{steps:?}");
+    let ahead = steps.iter().take_while(|step| step.ends_with("started")).count() as u64;
+    assert!(ahead < RESUMED / 2, "{ahead} watches started first");
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_a_live_session_gets_events_even_from_a_replica_that_missed_the_unlink() {
     let (cluster, mut phone) = Cluster::with_account("north").await;
     let (laptop, _) = cluster.link("north", &mut phone).await;
