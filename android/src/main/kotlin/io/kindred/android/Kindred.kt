@@ -42,6 +42,7 @@ import kotlinx.coroutines.flow.catch
 import kotlinx.coroutines.flow.distinctUntilChanged
 import kotlinx.coroutines.flow.flow
 import kotlinx.coroutines.flow.map
+import kotlinx.coroutines.sync.withLock
 import okhttp3.HttpUrl
 import okhttp3.Interceptor
 import okhttp3.OkHttpClient
@@ -206,7 +207,7 @@ public class Kindred(
      * [Session.accountName]. A device that has a session gets that back.
      *
      * The pairing outlasts an outage, a cancellation and a crash. A call with the same arguments continues it, and any
-     * other link, join or sign-in cancels it. [timeout] does not apply to a wait in line or for the owner.
+     * other link, join or sign-in cancels it. [timeout] does not apply to the wait for the owner.
      *
      * ```kotlin
      * suspend fun linkByQr(kindred: Kindred, draw: (qr: String?, number: String?) -> Unit): Session =

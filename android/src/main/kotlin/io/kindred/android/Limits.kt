@@ -52,6 +52,9 @@ internal object Limits {
     /** The silence after which a stream is reopened. An account's watch has a heartbeat every 30 s. */
     val STREAM_IDLE = 40.seconds
 
+    /** The time that an attempt needs while it has a place in line. The gateway may hold it for a second. */
+    val ATTEMPT_IN_LINE = 3.seconds
+
     /** After a gateway has closed a stream on purpose, failures to reopen it are no outage for this long. */
     val RESTART_GRACE = 5.seconds
 

@@ -37,6 +37,7 @@ import io.kindred.pairing.v1.CancelTicketRequest
 import io.kindred.pairing.v1.Method
 import io.kindred.pairing.v1.OpenTicketRequest
 import io.kindred.pairing.v1.Requester
+import kotlinx.coroutines.sync.withLock
 import kotlin.time.Duration
 
 internal fun pairingTerms(isCode: Boolean, account: String?, lifetime: Duration?): PairingTerms {
@@ -91,7 +92,7 @@ internal class Link(
         message.setRequester(Requester.newBuilder().setDevice(client.device.toProto()))
         val request = SignedRequest(Methods.OPEN_TICKET, Arguments.openTicket(message.build())) { message.setProof(it) }
         val call = client.enrollmentCall(key, ByteString.EMPTY, request, topic = Topic.NewTicket(key.compressed))
-        val reply = client.gateway.unary(CallInLine(call, client.enrollment), operation)
+        val reply = client.gateway.unary(call, operation)
         if (reply.ticket.size() != Limits.ID_BYTES) throw incompleteReply("ticket")
         val opened = StoredPairing.newBuilder().setTicket(reply.ticket).setTerms(terms)
         // The user no longer wants this device to replace the primary.

@@ -29,7 +29,7 @@ internal class Client(
     val nonces = ProofNonces(gateway)
 
     /** Held by each step that creates, uses or discards a key that has no session yet. */
-    val enrollment = EnrollmentLock()
+    val enrollment = Mutex()
 
     /** Held during the renewal of a token. */
     val renewal = Mutex()

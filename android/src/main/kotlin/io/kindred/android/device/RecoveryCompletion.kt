@@ -17,6 +17,7 @@ import io.kindred.android.stored.StoredKey
 import io.kindred.android.transport.Methods
 import io.kindred.android.transport.Operation
 import kotlinx.coroutines.delay
+import kotlinx.coroutines.sync.withLock
 import kotlin.time.Duration
 import kotlin.time.Duration.Companion.milliseconds
 import kotlin.time.Duration.Companion.minutes

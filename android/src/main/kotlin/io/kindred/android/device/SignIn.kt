@@ -22,6 +22,7 @@ import io.kindred.android.stored.StoredRecovery
 import io.kindred.android.stored.StoredRegistration
 import io.kindred.android.transport.Methods
 import io.kindred.android.transport.Operation
+import kotlinx.coroutines.sync.withLock
 
 /** What a phone does after the app's own login, whether or not the account exists. */
 internal class SignIn(

@@ -17,11 +17,6 @@ internal class Operation(val purpose: Purpose, timeout: Duration, private val pa
     /** A part of this call that may take at most [timeout]. */
     fun step(timeout: Duration) = Operation(purpose, minOf(timeout, remaining), this)
 
-    /** Moves the deadline, if necessary, so that [time] remains. */
-    fun allow(time: Duration) {
-        if (remaining < time) deadline = TimeSource.Monotonic.markNow() + time
-    }
-
     /** Runs a prompt, whose time does not count against the deadline. */
     suspend fun prompt(ask: suspend () -> Boolean): Boolean {
         val start = TimeSource.Monotonic.markNow()

@@ -41,7 +41,9 @@ internal class Retries(private val call: Call<*>) {
 
     /** Waits for the next attempt, or throws if the deadline leaves no time for one. */
     suspend fun waitOut(error: KindredException.Unavailable, operation: Operation) {
-        val available = operation.remaining - Limits.BACKOFF_MIN * 2
+        // An attempt that the deadline cuts off would report a busy service as unreachable.
+        val lastAttempt = if (error.metadata["waiting"] == "true") Limits.ATTEMPT_IN_LINE else Limits.BACKOFF_MIN * 2
+        val available = operation.remaining - lastAttempt
         if (available <= error.retryAfter) throw atDeadline(error)
         delay(minOf(backoff.next(error.retryAfter), available))
     }
