@@ -130,21 +130,23 @@ test('a rate limit is waited out, and shows as busy meanwhile', async () => {
   await outcome;
 });
 
-test('a place in line outlasts the default deadline, but not that of the call', async () => {
+test('a call in line ends at its deadline, and the pairing keeps its place', async () => {
   let isFull = true;
   const send: typeof fetch = async (url, init) =>
     isFull && (url as string).endsWith('/OpenTicket')
       ? new Response('', { headers: inLineHeaders() })
       : fetch(url, init);
-  const laptop = await open('laptop', { fetch: send, timeoutMs: 3_000 });
-  laptop.link().catch(() => {});
+  const laptop = await open('laptop', { fetch: send, timeoutMs: 2_000 });
+  const codes: string[] = [];
+  laptop.link({ timeoutMs: Infinity, onQr: (qr) => void codes.push(qr) }).catch(() => {});
   await expect.poll(() => laptop.state.busy?.metadata.waiting).toBe('true');
-  const ended = vi.fn();
-  laptop.link().then(ended, ended);
-  expect(await refusal(laptop.link({ timeoutMs: 3_100 }))).toMatchObject({ reason: 'OVERLOADED', retryable: true });
-  expect(ended).not.toHaveBeenCalled();
+  const { deviceKey } = laptop;
+  for (const error of await Promise.all([refusal(laptop.link()), refusal(laptop.link({ timeoutMs: 2_100 }))])) {
+    expect(error).toMatchObject({ reason: 'OVERLOADED', retryable: true, metadata: { waiting: 'true' } });
+  }
   isFull = false;
-  await expect.poll(() => laptop.state.pairing?.qr).toBeDefined();
+  await expect.poll(() => codes).not.toEqual([]);
+  expect(laptop.deviceKey).toEqual(deviceKey);
 });
 
 test('at the deadline, a rate limit is reported as itself', async () => {

@@ -179,12 +179,16 @@ test('while admission refuses, the page says that it is trying again, and then s
   expect(await companion.getByText(/Trying again|Is it me/).count()).toBe(0);
 });
 
-test('a page in line waits without a warning, also after a reload, and then shows a code', async ({ newProfile }) => {
+test('a page in line waits calmly past a reload and the deadline, and then shows a code', async ({ newProfile }) => {
   const profile = await newProfile();
+  await profile.clock.install();
   await profile.route(`**${OPEN_TICKET}`, (route) => route.fulfill({ headers: inLineHeaders() }));
   const companion = await ui.openTab(profile, '/');
   await ui.heading(companion, 'You are in line');
   await companion.reload();
+  await ui.heading(companion, 'You are in line');
+  // The failure of `link` at its deadline starts a diagnosis.
+  await Promise.all([companion.waitForRequest('**/Diagnose'), profile.clock.fastForward(30_000)]);
   await ui.heading(companion, 'You are in line');
   await review(companion, 'in-line');
   expect(await companion.getByText(/Trying again|Reconnecting|Is it me/).count()).toBe(0);

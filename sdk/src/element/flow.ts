@@ -3,7 +3,6 @@ import { isSame } from '../client/state.js';
 import { KindredError, messageOf } from '../errors.js';
 import type { Kindred } from '../kindred.js';
 import type { LinkClient } from '../link.js';
-import { isInLine } from '../rpc/status.js';
 import type { Diagnosis, ServiceStatus } from '../status/types.js';
 import type { DeviceDescription, Failure, Pairing, Session, State } from '../types.js';
 import { pollStatus } from './outage.js';
@@ -87,7 +86,7 @@ export class Flow {
 
   /** Whether the service has no room for the pairing yet. That needs neither a warning nor a diagnosis. */
   get isInLine(): boolean {
-    return this.state?.pairing?.step === 'opening' && isInLine(this.state.busy);
+    return this.state?.pairing?.step === 'opening' && this.state.busy?.metadata.waiting === 'true';
   }
 
   /** The pairing to show, which is a placeholder while the action that opens it is in progress. */

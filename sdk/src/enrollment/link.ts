@@ -6,7 +6,7 @@ import { ticketArguments } from '../encoding/arguments.js';
 import { fromHex, hex, randomId, utf8 } from '../encoding/bytes.js';
 import { fromFailure, hasReason, invalid, KindredError } from '../errors.js';
 import { Pairing as PairingService } from '../gen/link/kindred/pairing/v1/pairing_pb.js';
-import { isBusy, isInLine, unreachable } from '../rpc/status.js';
+import { isBusy, unreachable } from '../rpc/status.js';
 import { withDiagnosis } from '../status/attach.js';
 import { type DeviceRecord, type LinkedPhase, type PairingPhase, phaseId } from '../storage/record.js';
 import type { LinkOptions, Pairing } from '../types.js';
@@ -61,9 +61,7 @@ export async function link(ctx: Context, options: LinkOptions, signal: AbortSign
       return phase;
     }
     let shown: Pairing | undefined;
-    let wasInLine = false;
-    const show = ({ phaseId, pairing, retrying }: LiveState) => {
-      wasInLine ||= isInLine(retrying);
+    const show = ({ phaseId, pairing }: LiveState) => {
       if (phaseId !== phase.id || !pairing) return;
       if (pairing.qr && pairing.qr !== shown?.qr) notify(options.onQr, pairing.qr, pairing);
       if (pairing.code && pairing.code !== shown?.code) notify(options.onCode, pairing.code, pairing);
@@ -76,11 +74,8 @@ export async function link(ctx: Context, options: LinkOptions, signal: AbortSign
       return await firstOf(signal, [
         (signal) => outcomeOf(ctx, phase.id, cancelled(), signal),
         async (signal) => {
-          // Only the waits in line and for the owner are exempt from the default deadline.
-          do {
-            wasInLine = isInLine(ctx.live.value.retrying);
-            await new Scope([signal], options.timeoutMs ?? ctx.timeoutMs).run(forever).catch(() => {});
-          } while (wasInLine && !signal.aborted && options.timeoutMs === undefined);
+          // Only the wait for the owner is exempt from the default deadline.
+          await new Scope([signal], options.timeoutMs ?? ctx.timeoutMs).run(forever).catch(() => {});
           if (!shown) throw unreachable(ctx.gateway.url, 'it has not opened a ticket yet');
           return forever(signal);
         },

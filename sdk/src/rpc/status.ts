@@ -32,11 +32,6 @@ export function isBusy({ reason }: { reason: ErrorReason }): boolean {
   return reason === 'RATE_LIMITED' || reason === 'OVERLOADED';
 }
 
-/** Whether the gateway keeps a place in line for the refused device. */
-export function isInLine(refusal: { metadata: Record<string, string> } | undefined): boolean {
-  return refusal?.metadata.waiting === 'true';
-}
-
 export function isOffline(): boolean {
   return (globalThis.navigator as Navigator | undefined)?.onLine === false;
 }
