@@ -2,7 +2,7 @@ import { fileURLToPath, URL } from 'node:url';
 import { defineConfig } from 'vitest/config';
 
 /** These need modules of their own, because they call `vi.mock` or install React Native's substitutes. */
-const ISOLATED = 'test/{calls,compatibility,network,platforms/signer}.test.ts';
+const ISOLATED = 'test/{calls,compatibility,network,platforms/signer,restarts}.test.ts';
 const SLOW = 'test/slow/*.test.ts';
 const OPERATED = 'test/operator.test.ts';
 const source = (name) => fileURLToPath(new URL(`src/${name}.ts`, import.meta.url));
