@@ -48,26 +48,27 @@ interface Details {
 export class KindredError extends Error {
   /** Identifies the class where `instanceof` fails, as with two copies of the SDK. */
   override readonly name = 'KindredError';
+  // `declare` keeps a second definition of the fields that the constructor sets out of a login page's bundle.
   /** A stable code, such as `TICKET_EXPIRED`. */
-  readonly reason: ErrorReason;
+  declare readonly reason: ErrorReason;
   /** What happened and what to do, in one line of English. Its wording may change. */
-  readonly advice: string;
+  declare readonly advice: string;
   /** Details that depend on the reason, such as `field` and `expected` with INVALID_REQUEST. */
-  readonly metadata: Record<string, string>;
+  declare readonly metadata: Record<string, string>;
   /** Whether the same call may succeed later. */
-  readonly retryable: boolean;
+  declare readonly retryable: boolean;
   /** The server's minimum delay before a retry. */
-  readonly retryAfterMs?: number;
+  declare readonly retryAfterMs?: number;
   /** With SIGNED_OUT from the server: the record of the session's end, as a `kindred.session.v1.Tombstone`. */
-  readonly tombstone?: Tombstone;
+  declare readonly tombstone?: Tombstone;
   /** With RATE_LIMITED and OVERLOADED: the limit that refused the call. */
-  readonly scope?: string;
+  declare readonly scope?: string;
   /** Version of the linking policy that applied to the call. */
-  readonly policyVersion?: number;
+  declare readonly policyVersion?: number;
   /** The open incident that affects the call. */
-  readonly incident?: Incident;
+  declare readonly incident?: Incident;
   /** With a failure of `link`, `scan` or `approve`: where it failed. */
-  attempt?: Attempt;
+  declare attempt?: Attempt;
   /** With a failure of `link`, `scan` or `approve`, unless a person caused it. It never rejects. */
   diagnosis?: Promise<Diagnosis>;
 

@@ -62,8 +62,21 @@ export class Gateway {
       this.#setBusy(call, isBusy(error) ? { ...toFailure(error), retryAt } : undefined);
       observer?.onRetry?.(error, retryAt);
     };
+    const retries = new Retries(this.url, call, signal, { onRetry });
     try {
-      return await this.#repeat(call, signal, new Retries(this.url, call, signal, { onRetry }));
+      for (;;) {
+        const attempt = new Scope([signal], ATTEMPT_TIMEOUT_MS);
+        try {
+          const { message, headers } = await call.prepare(attempt.signal);
+          const reply = await this.#transport.unary(call.method, message, headers, attempt.signal);
+          call.onHeaders?.(reply.headers);
+          return reply.message;
+        } catch (error) {
+          await retries.afterFailure(error, attempt.signal);
+        } finally {
+          attempt.end();
+        }
+      }
     } finally {
       this.#setBusy(call, undefined);
     }
@@ -90,26 +103,6 @@ export class Gateway {
     if (!this.#busyCalls.delete(call) && !busy) return;
     if (busy) this.#busyCalls.set(call, busy);
     this.busy.set([...this.#busyCalls.values()].at(-1));
-  }
-
-  async #repeat<I extends DescMessage, O extends DescMessage>(
-    call: Call<DescMethodUnary<I, O>>,
-    signal: AbortSignal,
-    retries: Retries,
-  ): Promise<MessageShape<O>> {
-    for (;;) {
-      const attempt = new Scope([signal], ATTEMPT_TIMEOUT_MS);
-      try {
-        const { message, headers } = await call.prepare(attempt.signal);
-        const reply = await this.#transport.unary(call.method, message, headers, attempt.signal);
-        call.onHeaders?.(reply.headers);
-        return reply.message;
-      } catch (error) {
-        await retries.afterFailure(error, attempt.signal);
-      } finally {
-        attempt.end();
-      }
-    }
   }
 
   /** Yields a stream's messages, and reopens it when it ends, breaks or falls silent. Throws only a final refusal. */
@@ -187,7 +180,7 @@ class Retries {
     private readonly url: string,
     private readonly call: Pick<Call<DescMethod>, 'repair'>,
     private readonly signal: AbortSignal,
-    private readonly observer: CallObserver = {},
+    private readonly observer: CallObserver,
   ) {}
 
   reset(): void {
