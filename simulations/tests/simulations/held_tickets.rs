@@ -142,6 +142,26 @@ fn crash_ends_the_watch_and_the_phone_gets_advice() {
 }
 
 #[test]
+fn cancelled_code_stays_invalid_if_a_copy_of_its_request_reaches_the_next_leader() {
+    let (mut run, pages) = start(1);
+    let page = pages[0].clone();
+    run.step(async move |client, env, _| {
+        client.cancel(&page.device, &page.ticket, request_id(env)).await?;
+        Ok(())
+    });
+    run.world.crash(1).unwrap();
+    run.until(|world| world.leader(FIRST).is_some_and(|(leader, _)| leader != 1));
+    run.step(async move |client, env, owners| {
+        let page = &pages[0];
+        let reopened = client.open(&page.device, &Requester::default(), page.request).await?;
+        let refused = client.scan_payload(&mut owners[0].phone, &page.payload, request_id(env)).await.unwrap_err();
+        assert_eq!(refused.reason(), Some(Reason::TicketNotFound));
+        client.scan_payload(&mut owners[0].phone, &reopened.qr_payload, request_id(env)).await?;
+        Ok(())
+    });
+}
+
+#[test]
 fn transfer_keeps_more_tickets_than_one_entry_holds() {
     let (mut run, pages) = start(300);
     lead_from(&mut run, 2);

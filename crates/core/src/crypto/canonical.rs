@@ -150,6 +150,11 @@ impl TicketKey {
         RegionKeyId(hmac(&self.0, &[b"id"]).0)
     }
 
+    /// The key for the refs of a ticket with this [`crate::model::Ticket::reference_salt`].
+    pub(crate) fn salted(&self, salt: u64) -> Self {
+        if salt == 0 { self.clone() } else { Self(hmac(&self.0, &[b"salt", &salt.to_be_bytes()]).0) }
+    }
+
     /// The ref (the content of the QR code) for time window `window`.
     pub fn reference(&self, ticket: &TicketId, window: u16) -> Vec<u8> {
         let mac = hmac(&self.0, &[b"ref", ticket.as_bytes(), &window.to_be_bytes()]);

@@ -84,6 +84,8 @@ pub struct Ticket {
     pub replies: Option<TicketReplies>,
     /// The longest lifetime of the new session; 0 for no limit. The requester sets it, and the approval may lower it.
     pub session_lifetime_ms: u64,
+    /// Goes into the QR codes of a ticket that a leader opened in memory. Otherwise 0.
+    pub reference_salt: u64,
 }
 
 impl Ticket {

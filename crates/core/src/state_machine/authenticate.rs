@@ -339,7 +339,7 @@ fn signing_key(
                 return Ok(Err(Rejection::TicketNotFound));
             };
             let reference = submission.reference.as_deref().unwrap_or_default();
-            let key = context.keys.of(&ticket);
+            let key = context.keys.of(&ticket).map(|key| key.salted(ticket.reference_salt));
             if key.is_some_and(|key| key.accepts(id, reference, window(&ticket, context.now_ms).0)) {
                 scanner_key(scan)
             } else if context.now_ms >= ticket.deadline_ms {

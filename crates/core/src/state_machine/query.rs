@@ -154,7 +154,9 @@ pub fn ticket_answer(ticket: Arc<Ticket>, keys: &TicketKeys, now_ms: u64) -> Tic
         Method::Code { .. } | Method::UnboundCode => (0, ticket_ttl_ms),
     };
     let (reference, watch_secret) = match (keys.of(&ticket), &ticket.method) {
-        (Some(key), Method::Qr) => (key.reference(&ticket.id, window), key.watch_secret(&ticket.id)),
+        (Some(key), Method::Qr) => {
+            (key.salted(ticket.reference_salt).reference(&ticket.id, window), key.watch_secret(&ticket.id))
+        }
         (Some(key), _) => (key.code_of(&ticket).letters().to_vec(), key.watch_secret(&ticket.id)),
         (None, _) => (Vec::new(), Digest([0; 32])),
     };

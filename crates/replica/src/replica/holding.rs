@@ -44,7 +44,7 @@ impl<'a> Holder<'a> {
     pub(crate) fn tickets(self) -> MutexGuard<'a, HeldTickets> {
         let term = self.0.term();
         let mut tickets = self.0.state.held_tickets.lock();
-        tickets.enter_term(term);
+        tickets.enter_term(term, self.0.id);
         tickets
     }
 

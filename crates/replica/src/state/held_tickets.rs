@@ -27,13 +27,16 @@ pub(crate) struct HeldTickets {
     /// No new ticket is held before this time, because leadership is being transferred.
     pub(crate) paused_until: Option<Instant>,
     term: u64,
+    /// Differs from that of every other leader and term. A late copy of an Open can reopen a ticket that was cancelled
+    /// and then lost, and the salt gives it other QR codes.
+    salt: u64,
     tickets: BTreeMap<TicketId, Held>,
     timers: BTreeSet<(u64, TicketId)>,
     /// The tickets that have ended since the last sweep.
     ended: Vec<TicketId>,
-    /// Until this shard time, an Open may be on its way to the log while its retry is held. It would undo a
-    /// cancellation in memory.
-    logs_cancels_until_ms: u64,
+    /// Until this shard time, an Open may be on its way to the log while its retry is held. The stored ticket would
+    /// replace the held one, so that gets the same, unsalted QR codes, and only the log may cancel it.
+    unsalted_until_ms: u64,
 }
 
 struct Held {
@@ -59,10 +62,12 @@ pub(crate) struct Sweep {
 }
 
 impl HeldTickets {
-    /// Drops the tickets of an earlier term, because another leader may have reported them as lost.
-    pub(crate) fn enter_term(&mut self, term: u64) {
+    /// Drops the tickets of an earlier term, because another leader may have reported them as lost. `replica` is
+    /// this replica's id, which is random.
+    pub(crate) fn enter_term(&mut self, term: u64, replica: u64) {
         if term > self.term {
-            *self = Self { is_enabled: self.is_enabled, term, ..Self::default() };
+            let salt = replica.wrapping_add(term);
+            *self = Self { is_enabled: self.is_enabled, term, salt, ..Self::default() };
         }
     }
 
@@ -99,12 +104,12 @@ impl HeldTickets {
                 return self.run(None, invocation, now_ms);
             }
             if is_open {
-                self.logs_cancels_until_ms = now_ms + APPLIED_WITHIN_MS;
+                self.unsalted_until_ms = now_ms + APPLIED_WITHIN_MS;
             }
             return Ok(Route::Log(None));
         };
         let ticket = held.ticket.clone();
-        let is_cancel = matches!(invocation.command, Command::Cancel { .. }) && now_ms >= self.logs_cancels_until_ms;
+        let is_cancel = matches!(invocation.command, Command::Cancel { .. }) && ticket.reference_salt != 0;
         mutant!(held.may_be_logged &= !crate::mutants::cancel_overtakes_scan());
         held.may_be_logged |= !(is_confirmed && (is_open || is_cancel));
         if held.may_be_logged {
@@ -159,10 +164,14 @@ impl HeldTickets {
             has_lock_events: false,
             commands: vec![invocation.clone()],
         };
+        let is_salted = ticket.is_none() && now_ms >= self.unsalted_until_ms;
         let view = view_of(Shard { time_ms: now_ms, ..Shard::default() }, ticket);
         let mut applied = apply(&view, &entry, 0, RegionIndex(0))?;
-        let (reply, _) = applied.replies.swap_remove(0);
-        if let Ok(Outcome::Ticket(ticket)) = &reply {
+        let (mut reply, _) = applied.replies.swap_remove(0);
+        if let Ok(Outcome::Ticket(ticket)) = &mut reply {
+            if is_salted {
+                Arc::make_mut(ticket).reference_salt = self.salt;
+            }
             self.put(ticket.clone(), now_ms);
         }
         Ok(Route::Memory(reply, applied.events))
@@ -194,6 +203,12 @@ mod tests {
     use kindred_core::state_machine::command::Principal;
 
     use super::*;
+
+    fn leader() -> HeldTickets {
+        let mut held = HeldTickets::default();
+        held.enter_term(1, 100);
+        held
+    }
 
     fn key() -> PublicKey {
         PublicKey::ed25519([1; 32])
@@ -235,7 +250,7 @@ mod tests {
 
     #[test]
     fn ended_ticket_is_announced_kept_and_removed() {
-        let mut held = HeldTickets::default();
+        let mut held = leader();
         assert_eq!([1, 1, 2].map(|number| open(&mut held, number)), [const { Some(TicketState::Open) }; 3]);
         assert_eq!(cancel(&mut held, 1), Some(TicketState::Cancelled));
         assert_eq!(held.sweep(UNSCANNED_TICKET_KEPT_MS - 1).ended, [id(1)]);
@@ -249,7 +264,7 @@ mod tests {
 
     #[test]
     fn only_the_log_ends_a_ticket_that_it_may_have() {
-        let mut held = HeldTickets::default();
+        let mut held = leader();
         open(&mut held, 1);
         assert_eq!(held.hand_over(|_| true).len(), 1);
         assert_eq!(cancel(&mut held, 1), None);
@@ -259,22 +274,24 @@ mod tests {
 
     #[test]
     fn only_a_later_term_drops_the_tickets() {
-        let mut held = HeldTickets::default();
-        held.enter_term(2);
+        let mut held = leader();
+        held.enter_term(2, 100);
         open(&mut held, 1);
         for (term, waiting) in [(1, 1), (2, 1), (3, 0)] {
-            held.enter_term(term);
+            held.enter_term(term, 100);
             assert_eq!(held.waiting(), waiting);
         }
     }
 
     #[test]
     fn overflow_goes_to_the_log_and_cannot_undo_a_cancellation() {
-        let mut held = HeldTickets::default();
+        let mut held = leader();
         assert!((1..=HELD_TICKETS_MAX).all(|number| open(&mut held, number as u128).is_some()));
         assert_eq!(open(&mut held, 0), None);
         held.remove(&id(1));
         assert_eq!(open(&mut held, 0), Some(TicketState::Open));
+        assert_eq!(held.get(&id(0)).unwrap().reference_salt, 0);
         assert_eq!(cancel(&mut held, 0), None);
+        assert_eq!(cancel(&mut held, 2), Some(TicketState::Cancelled));
     }
 }

@@ -63,7 +63,7 @@ pub fn commands() -> Vec<Command> {
             companions_max: None,
             session_lifetime_ms: 7,
         },
-        Command::StoreTicket(samples::ticket(TicketState::Open).into()),
+        Command::StoreTicket(Ticket { reference_salt: 7, ..samples::ticket(TicketState::Open) }.into()),
     ]
 }
 

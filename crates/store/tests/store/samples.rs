@@ -167,6 +167,7 @@ pub fn ticket(state: TicketState) -> Ticket {
         replies: None,
         state,
         session_lifetime_ms: 0,
+        reference_salt: 0,
     }
 }
 

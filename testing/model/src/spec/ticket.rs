@@ -65,6 +65,7 @@ impl Pairing {
             opened_at_ms: step.now(),
             deadline_ms: step.now() + terms.as_ref().map_or(default_ttl_ms, |terms| terms.ttl_ms),
             session_lifetime_ms: *session_lifetime_ms,
+            reference_salt: 0,
             version: 1,
             state: S::Open,
             replies: step.is_compact.then_some(TicketReplies { inline: Vec::new(), has_overflow: false }),

@@ -164,6 +164,7 @@ impl Tx<'_> {
             state: TicketState::Open,
             replies: self.is_compact.then(Default::default),
             session_lifetime_ms: *session_lifetime_ms,
+            reference_salt: 0,
         };
         self.advance(ticket, TicketState::Open)
     }

@@ -81,7 +81,7 @@ macro_rules! ticket_codec {
 
 ticket_codec! {
     id, device_key, method: fields!(method, code), contested, opened_by, requester, key, terms, opened_at_ms,
-    deadline_ms, version, replies, context, session_lifetime_ms
+    deadline_ms, version, replies, context, session_lifetime_ms, reference_salt
 }
 
 fn stored_state(ticket: &Ticket) -> pb::ticket::State {
