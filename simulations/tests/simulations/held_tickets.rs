@@ -7,13 +7,13 @@ use std::time::Duration;
 use kindred_client::{Client, Device, Error, request_id};
 use kindred_core::id::{RequestId, TicketId};
 use kindred_core::model::Requester;
-use kindred_core::state_machine::command::Command;
+use kindred_core::state_machine::command::{Command, Invocation, Principal};
 use kindred_simulations::world::applied::Applied;
 use kindred_simulations::world::{Network, Setup};
 use kindred_store::codec::decode_entry;
 use kindred_wire::pb::pairing::v1::watch_ticket_reply::Event;
 use kindred_wire::reason::Reason;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::resharding::{FIRST, Run, is_idle, map};
 
@@ -157,6 +157,20 @@ fn cancelled_code_stays_invalid_if_a_copy_of_its_request_reaches_the_next_leader
         let refused = client.scan_payload(&mut owners[0].phone, &page.payload, request_id(env)).await.unwrap_err();
         assert_eq!(refused.reason(), Some(Reason::TicketNotFound));
         client.scan_payload(&mut owners[0].phone, &reopened.qr_payload, request_id(env)).await?;
+        Ok(())
+    });
+}
+
+/// The call that logs a ticket may be dropped, or time out, before its entry commits.
+#[test]
+fn ticket_leaves_memory_when_the_log_stores_it() {
+    let (mut run, _) = start(1);
+    let leader = run.world.replicas(1).unwrap().replica(FIRST).unwrap();
+    run.step(async move |_, env, _| {
+        let command = Command::StoreTicket(leader.state.tickets_in_memory().remove(0));
+        let store = Invocation { request: request_id(env), policy_version: 0, principal: Principal::Cluster, command };
+        assert!(leader.propose(store, Instant::now() + Duration::from_secs(60)).await.is_ok());
+        assert!(leader.state.tickets_in_memory().is_empty());
         Ok(())
     });
 }

@@ -1,6 +1,6 @@
 //! Serves the [tickets in a leader's memory](crate::state::held_tickets), and moves them to the log.
 //!
-//! **Invariant:** a stored ticket overrides a held one, and only the log binds a ticket to an account (I57).
+//! **Invariant:** a ticket is never both stored and held, and only the log binds a ticket to an account (I57).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,10 +56,6 @@ impl<'a> Holder<'a> {
         read: impl FnOnce(&dyn View) -> Result<T, ReadError>,
     ) -> Result<T, ReadError> {
         let Some(held) = id.and_then(|id| self.tickets().get(id)) else { return read(stored) };
-        if stored.get(&Key::Ticket(held.id))?.is_some() {
-            self.tickets().remove(&held.id);
-            return read(stored);
-        }
         read(&view_of(Shard::of(stored)?, Some(held)))
     }
 
@@ -149,6 +145,7 @@ impl<'a> Holder<'a> {
     async fn store(self, ticket: Arc<Ticket>, deadline: Instant) -> bool {
         let id = ticket.id;
         let is_stored = self.0.propose(internal_invocation(Command::StoreTicket(ticket)), deadline).await.is_ok();
+        // A slot that has left the shard rejects the command, and its ticket must not be retried for ever.
         if is_stored {
             self.tickets().remove(&id);
         }

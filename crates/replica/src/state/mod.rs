@@ -275,6 +275,12 @@ impl State {
             self.context.shard_map.observe(map);
             has_new_map = true;
         }
+        // A copy left in memory would bring the ticket back after its removal (I57).
+        for (key, record) in &change.changes {
+            if let (Key::Ticket(id), Some(_)) = (key, record) {
+                self.held_tickets.lock().remove(id);
+            }
+        }
         self.context.records.apply_changes(live.namespace, change.changes);
         live.membership = record.membership;
         live.applied = Some(change.log_id);
