@@ -35,6 +35,8 @@ pub enum Step<'a> {
     VoteRequested(&'a VoteRequest<Types>),
     /// The leader with this vote asked to be replaced.
     TransferRequested(Vote),
+    /// As a leader, it goes on with a transfer although some of its tickets are only in memory.
+    HandoverAbandoned,
     /// It campaigns against the leader with this vote, without waiting for the lease.
     EarlyElection(Vote, &'a Membership),
     /// It may answer a linearizable read, from state that includes this entry.

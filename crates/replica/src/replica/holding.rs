@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::error::{NO_LEADER, RequestError};
 use crate::raft::quorum_ack::leader_age_ms;
 use crate::replica::Replica;
+use crate::replica::audit::{Audit, Step};
 use crate::replica::internal::{STEP_TIMEOUT, internal_invocation};
 use crate::state::held_tickets::{HeldTickets, Route, view_of};
 
@@ -176,11 +177,17 @@ impl<'a> Holder<'a> {
     pub(super) async fn prepare_transfer(self) {
         self.tickets().paused_until = Some(Instant::now() + HANDOVER_PAUSE);
         let stored = async {
-            while self.0.has_live_leader() && self.0.is_leader() && !self.hand_over(|_| true).await {
+            while self.0.has_live_leader() && self.0.is_leader() {
+                if self.hand_over(|_| true).await {
+                    return true;
+                }
                 sleep(RETRY_INTERVAL).await;
             }
+            false
         };
-        if timeout(HANDOVER_TIMEOUT, stored).await.is_err() {
+        let is_stored = timeout(HANDOVER_TIMEOUT, stored).await.unwrap_or(false);
+        if !is_stored && self.tickets().all().next().is_some() {
+            Audit::begin(self.0).end(|| Step::HandoverAbandoned);
             tracing::warn!(shard = self.0.shard().0, "could not log all unscanned tickets; their pages need new codes");
         }
     }

@@ -68,10 +68,12 @@ impl ModelCheck {
                     if data.is_none() && self.logs[&shard].term() == Some(term) {
                         world.fire_aimed_fault(Fault::AimedAtMembership, node);
                     }
-                    if self.logs[&shard].term() != Some(term) {
+                    let previous = self.logs[&shard].term();
+                    if previous != Some(term) && !previous.is_some_and(|ended| world.take_handover(shard, ended)) {
+                        let unnoticed_us = 1_000 * world.setup().raft_settings.election_min_ms;
                         let own = self.conformance.shard(shard).and_then(|real| ShardMap::of(&real.memory).ok()?);
                         let map = own.unwrap_or_else(|| self.committed_map(world));
-                        self.elections.push(Election { at_us, shard, map });
+                        self.elections.push(Election { at_us, noticed_us: at_us + unnoticed_us, shard, map });
                     }
                     let at = Position { shard, log_index, at_us };
                     let expected = data.map(|data| self.commit(world, run_state, node, at, &data));

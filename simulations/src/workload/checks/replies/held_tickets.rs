@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kindred_check::Operation;
-use kindred_check::checkers::pairing::held_tickets::{ELECTION_US, may_be_held};
+use kindred_check::checkers::pairing::held_tickets::may_be_held;
 use kindred_check::checkers::pairing::ticket_availability::{FIRST_REF_US, TICKET_KEY_INFIX};
 use kindred_check::timeline::{Op, Timeline};
 use kindred_core::cluster::shard_map::ShardMap;
@@ -16,9 +16,11 @@ use super::past::{Past, Span, When, ticket_id};
 use super::tickets::named_ticket;
 use super::{Claim, Expectation, require};
 
-/// The first entry of a term, with the shard map at that time.
+/// The first entry of a term that no completed handover preceded, with the shard map at that time.
 pub struct Election {
     pub at_us: u64,
+    /// Until then, the deposed leader may still open tickets.
+    pub noticed_us: u64,
     pub shard: ShardId,
     pub map: ShardMap,
 }
@@ -70,7 +72,7 @@ impl<'a> HeldTickets<'a> {
         self.may_be_in(&id.to_string(), state, expectation.span)
     }
 
-    /// A new ticket is missing only if it was not in the log, and its own shard has had an election.
+    /// A new ticket is missing only if it was not in the log, and its own shard has lost its leader.
     pub fn check_loss(&self, op: &Op<'_>) -> Result<(), String> {
         let Some((id, first_us)) = named_ticket(op.op).and_then(|id| self.opened.get_key_value(id)) else {
             return Ok(());
@@ -81,10 +83,11 @@ impl<'a> HeldTickets<'a> {
         }
         require(self.may_be_in(id, "OPEN", op.into()), "the ticket was in the log")?;
         let is_cause = |it: &Election| {
-            (first_us.saturating_sub(ELECTION_US)..=op.done_us).contains(&it.at_us)
+            it.at_us <= op.done_us
+                && *first_us <= it.noticed_us
                 && ticket_id(id).and_then(|id| it.map.ticket(&id)) == Some(it.shard)
         };
-        require(self.elections.iter().any(is_cause), "the ticket's shard had kept its leader")
+        require(self.elections.iter().any(is_cause), "the ticket's shard had kept or handed over its leadership")
     }
 
     /// Whether the ticket may have been in memory in this state during the call. One that has ended is never scanned.

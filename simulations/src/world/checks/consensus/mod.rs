@@ -4,9 +4,10 @@ mod leases;
 mod reads;
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use kindred_core::id::ShardId;
 use kindred_replica::Replica;
 use kindred_replica::audit::{self, Auditor, Start, Step};
 
@@ -30,6 +31,8 @@ struct State {
     reads: reads::Reads,
     /// Those of the current simulation step, with their rules.
     verdicts: Vec<(&'static str, Verdict)>,
+    /// The terms whose leader has asked to be replaced, and whether it had logged its tickets by then.
+    handovers: BTreeMap<(ShardId, u64), bool>,
 }
 
 impl Consensus {
@@ -40,7 +43,14 @@ impl Consensus {
 
 impl Auditor for Consensus {
     fn on_step(&self, node: &str, replica: &Replica, start: &Start, step: &Step<'_>) {
-        let State { leases, reads, verdicts } = &mut *self.0.borrow_mut();
+        let State { leases, reads, verdicts, handovers } = &mut *self.0.borrow_mut();
+        match step {
+            Step::HandoverAbandoned => _ = handovers.insert((replica.shard(), start.term), false),
+            Step::TransferRequested(leader) => {
+                handovers.entry((replica.shard(), leader.leader_id.term)).or_insert(true);
+            }
+            _ => {}
+        }
         verdicts.extend(leases.judge(node, replica, start, step).map(|verdict| (LEASE_RULE, verdict)));
         verdicts.extend(reads.judge(node, replica, start, step).map(|verdict| (READ_RULE, verdict)));
     }
@@ -51,6 +61,11 @@ impl Auditor for Consensus {
 }
 
 impl World {
+    /// Whether this term has ended with a transfer that may lose no ticket (I57). It answers once for each term.
+    pub fn take_handover(&mut self, shard: ShardId, term: u64) -> bool {
+        self.checks.consensus.0.borrow_mut().handovers.remove(&(shard, term)).unwrap_or(false)
+    }
+
     pub(super) fn check_consensus(&mut self) {
         let verdicts = std::mem::take(&mut self.checks.consensus.0.borrow_mut().verdicts);
         for (rule, verdict) in verdicts {

@@ -131,6 +131,26 @@ mod tests {
     }
 
     #[test]
+    fn healed_fault_or_returning_node_loses_no_ticket() {
+        let is_excused = |notes: &[Note]| {
+            let mut history = HistoryBuilder::base();
+            history.note(Note::Step { name: IN_MEMORY.into(), ms: 0 });
+            history.fault("partition");
+            for note in notes {
+                history.note(note.clone());
+            }
+            history.advance(FIRST_REF_US);
+            history.open("web4", "t4", "k4");
+            history.note(Note::Restart { node: "n1".into() });
+            history.note(Note::Thaw { node: "n2".into() });
+            history.refuse("phone", Operation::Scan { account: "a".into(), ticket: "t4".into() }, "TICKET_NOT_FOUND");
+            findings(check, &history).is_empty()
+        };
+        assert!(is_excused(&[]));
+        assert!(!is_excused(&[Note::Healed { fault: "partition".into(), node: None, peer: None }]));
+    }
+
+    #[test]
     fn key_retirement_may_drop_open_tickets() {
         let retires = |history: &mut HistoryBuilder| history.rotate_region_key("eu.ticket.x", true);
         assert_eq!(refuse_scan("TICKET_NOT_FOUND", 1_000_000, retires), NONE);
