@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use kindred_cli::launcher::Signal;
+use kindred_core::model::Requester;
 use kindred_tests::failpoints::Replicas;
-use kindred_tests::users::{Level, validate};
+use kindred_tests::users::{Level, device_info, validate};
 use kindred_tests::{Cluster, Options, REGIONS, TestUsers, ValidationResult, eventually, run_test};
 use kindred_wire::convert::raw;
 use kindred_wire::pb::session::v1::why_signed_out_request::Which;
@@ -203,8 +204,27 @@ async fn wait_replicas(cluster: &Cluster, node: usize) {
 /// and belong to no other cluster.
 async fn assert_stays_unavailable(cluster: &Cluster, users: &TestUsers, account: &TestAccount, nodes: &[usize]) {
     let until = tokio::time::Instant::now() + OBSERVATION_PERIOD;
+    let other_calls = async {
+        while tokio::time::Instant::now() < until {
+            assert_all_calls_refused(cluster, users, account, nodes).await;
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    let qr_codes = nodes.iter().map(|node| assert_stops_showing_qr_codes(cluster, users, *node, until));
+    tokio::join!(other_calls, join_all(qr_codes));
+}
+
+/// A QR ticket is no write, so a leader opens one until it has missed its quorum for an election timeout.
+async fn assert_stops_showing_qr_codes(cluster: &Cluster, users: &TestUsers, node: usize, until: tokio::time::Instant) {
+    let client = cluster.single_attempt_client(node).unwrap();
+    let name = &cluster.nodes[node].name;
+    let refused = wait_for(&format!("{name} to refuse a QR ticket"), async || {
+        users.open(&client).await.err().ok_or_else(|| "it opened one".to_owned())
+    })
+    .await;
+    assert_unavailable::<()>(name, Err(refused));
     while tokio::time::Instant::now() < until {
-        assert_all_calls_refused(cluster, users, account, nodes).await;
+        assert_unavailable(name, users.open(&client).await);
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -222,9 +242,11 @@ async fn assert_all_calls_refused(cluster: &Cluster, users: &TestUsers, account:
         });
         let which = Which::Session(raw(phone.session.as_bytes()));
         let registration = users.register(&client, name, REGIONS[*node]);
+        let device = users.new_device();
+        let requester = Requester { device: device_info("web"), location: "test".into() };
         let (_, opened, unlinked, listed, details, why, registered, cluster_info) = tokio::join!(
             join_all(verdicts),
-            users.open(&client),
+            client.open_code(&device, &requester, &phone.account, users.request_id()),
             client.unlink(phone, &account.sessions[1], users.request_id()),
             client.sessions(&phone.account, ""),
             client.account(&phone.account, REGIONS[1]),
