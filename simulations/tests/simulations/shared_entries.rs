@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kindred_core::cluster::settings::{IN_LOG, UNSCANNED_TICKETS};
 use kindred_core::state_machine::command::{Command, Invocation};
 use kindred_simulations::world::applied::Applied;
 use kindred_simulations::world::{Network, Setup};
@@ -14,9 +15,21 @@ const PAIRINGS: usize = 100;
 
 #[test]
 fn settlements_and_acknowledgements_share_the_entries_of_other_commands() {
+    assert_entries_are_shared(true);
+}
+
+#[test]
+fn tickets_from_memory_share_the_entries_of_their_scans() {
+    assert_entries_are_shared(false);
+}
+
+fn assert_entries_are_shared(logs_tickets: bool) {
     let mut setup = Setup { shards_per_region: 6, ..Setup::new(11, Network::Messages) };
     setup.admission.enabled = false;
     let mut run = Run::start(setup, PAIRINGS);
+    if logs_tickets {
+        run.step(async |client, _, _| Ok(client.set_cluster_setting(UNSCANNED_TICKETS, IN_LOG).await?));
+    }
     run.world.run_for(Duration::from_secs(2)).unwrap();
     run.world.record_applied();
     run.step(async |client, _, owners| {
@@ -38,6 +51,8 @@ fn settlements_and_acknowledgements_share_the_entries_of_other_commands() {
     let commands = |is_counted: fn(&Command) -> bool| {
         entries.values().flatten().filter(|invocation| is_counted(&invocation.command)).count()
     };
+    let opens = commands(|command| matches!(command, Command::Open { .. }));
+    assert_eq!(opens >= PAIRINGS, logs_tickets, "{opens} tickets were opened in the log");
     let sagas = commands(|command| matches!(command, Command::Link { .. }));
     assert!(sagas > PAIRINGS / 2, "only {sagas} pairings spanned two shards");
     // Only a change of leader repeats a delivery.
@@ -52,10 +67,12 @@ fn settlements_and_acknowledgements_share_the_entries_of_other_commands() {
     assert!(unshared <= PAIRINGS / 3, "{unshared} entries only settle or acknowledge {sagas} sagas");
     let has_lingered = |commands: &&Vec<Invocation>| {
         let awaited: Vec<_> = commands.iter().map(|it| &it.command).filter(|it| !is_deferrable(it)).collect();
-        matches!(awaited[..], [Command::Scan { .. }, _, ..])
+        matches!(awaited[..], [Command::Open { .. } | Command::Scan { .. }, _, ..])
     };
     let lingered = entries.values().filter(has_lingered).count();
-    assert!(lingered >= PAIRINGS / 10, "only {lingered} scans waited for another command");
+    // A tenth of the commands that may wait: a scan for each pairing, and its Open if that is logged.
+    let may_linger = if logs_tickets { 2 * PAIRINGS } else { PAIRINGS };
+    assert!(lingered >= may_linger / 10, "only {lingered} new tickets and scans waited for another command");
     assert!(entries.len() <= 4 * PAIRINGS, "{} entries for {PAIRINGS} pairings", entries.len());
     assert_eq!(run.world.violations(), []);
 }
