@@ -31,6 +31,8 @@ const SLOW_DISKS_MS: u64 = 5_000;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(12);
 /// The share of a class that may be served out of order, at the start and the end of the overload.
 const TOLERANCE: f64 = 0.25;
+/// Each has a ticket of its own, because the cancellation of an ended ticket skips admission control.
+const CANCELLATIONS: u32 = 16;
 
 /// The classes, from the highest priority to the lowest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,7 +51,7 @@ const CALLS: [(Class, u32, u64); 6] = [
     (Class::Validate, 8, 1_000),
     (Class::Unlink, 8, 1_000),
     (Class::Renew, 8, 1_000),
-    (Class::InProgress, 16, 1_000),
+    (Class::InProgress, CANCELLATIONS, 1_000),
     (Class::NewPairing, 500, 2_000),
     (Class::Listing, 16, 1_000),
 ];
@@ -64,13 +66,13 @@ struct Shares {
     throttled: f64,
 }
 
-/// An account and a ticket in the node's own region.
+/// An account and at least one ticket in the node's own region.
 struct Overload<'a> {
     clients: &'a Clients,
     caller: RecordingClient<'a>,
     primary: LinkedDevice,
     companion: LinkedDevice,
-    displayed: DisplayedTicket,
+    tickets: Vec<DisplayedTicket>,
 }
 
 pub(super) async fn run(clients: &Clients, spec: &WorkloadSpec) -> DrillResult {
@@ -80,7 +82,9 @@ pub(super) async fn run(clients: &Clients, spec: &WorkloadSpec) -> DrillResult {
     let node = members[rng.random_range(0..members.len())];
     let actor = format!("{STORM_CLIENT_PREFIX}crowd");
     let client = patient_client(clients, node)?;
-    let Some(overload) = Overload::prepare(clients, &client, node, &actor, "crowded").await else { return Ok(()) };
+    let Some(overload) = Overload::prepare(clients, &client, node, &actor, "crowded", CANCELLATIONS).await else {
+        return Ok(());
+    };
     for node in members {
         let slow_disk = Injection::SlowDisk { node, sync_ms_max: SYNC_MS_MAX, for_ms: SLOW_DISKS_MS };
         clients.run_state.send_command(WorldCommand::Inject(slow_disk)).await;
@@ -116,7 +120,9 @@ pub(super) async fn run(clients: &Clients, spec: &WorkloadSpec) -> DrillResult {
 pub(super) async fn exceed_incident_rate(clients: &Clients, node: usize, per_second: u32) -> DrillResult<bool> {
     let client = patient_client(clients, node)?;
     let actor = format!("{STORM_CLIENT_PREFIX}throttled");
-    let Some(overload) = Overload::prepare(clients, &client, node, &actor, "throttled").await else { return Ok(false) };
+    let Some(overload) = Overload::prepare(clients, &client, node, &actor, "throttled", 1).await else {
+        return Ok(false);
+    };
     let calls = |class| if class == Class::NewPairing { 4 * per_second + 20 } else { 3 * per_second };
     let classes = [Class::Renew, Class::InProgress, Class::NewPairing];
     let all = join_all(classes.map(|class| overload.send(class, calls(class), Duration::from_millis(500)))).await;
@@ -136,25 +142,26 @@ impl<'a> Overload<'a> {
         node: usize,
         actor: &'a str,
         account: &str,
+        tickets: u32,
     ) -> Option<Self> {
         let account = TestAccount::register(&clients.driver, account, node % clients.regions.len()).await?;
         account.link(&account.actor("phone"), &LinkOptions::via(node, node)).await?;
         let primary = account.primary();
         let companion = account.companions().pop()?;
         let caller = RecordingClient { client, ..clients.recording(node, actor) };
-        let device = clients.device();
-        let name = actor.to_owned();
-        let reply = caller.open(&device, &requester(), request_id(&clients.env)).await.ok()?;
-        let displayed = DisplayedTicket::of(name, device, reply)?;
-        // After the scan, a cancellation needs the disk.
-        account.scan(&account.actor("phone"), &displayed, (&primary, node)).await;
-        Some(Self { clients, caller, primary, companion, displayed })
+        let opened = join_all((0..tickets).map(async |_| {
+            let device = clients.device();
+            let reply = caller.open(&device, &requester(), request_id(&clients.env)).await.ok()?;
+            DisplayedTicket::of(actor.to_owned(), device, reply)
+        }));
+        let tickets: Vec<_> = opened.await.into_iter().flatten().collect();
+        (!tickets.is_empty()).then_some(Self { clients, caller, primary, companion, tickets })
     }
 
     async fn send(&self, class: Class, calls: u32, duration: Duration) -> Shares {
         let results = join_all((0..calls).map(async |number| {
             sleep(duration * number / calls).await;
-            Box::pin(self.call(class)).await
+            Box::pin(self.call(class, number)).await
         }));
         let results = results.await;
         let share = |count: usize| count as f64 / f64::from(calls);
@@ -167,8 +174,9 @@ impl<'a> Overload<'a> {
     }
 
     /// Every unlink is a write, also after the first has succeeded.
-    async fn call(&self, class: Class) -> Result<(), Error> {
-        let Self { clients, caller, primary, companion, displayed } = self;
+    async fn call(&self, class: Class, number: u32) -> Result<(), Error> {
+        let Self { clients, caller, primary, companion, tickets } = self;
+        let displayed = &tickets[number as usize % tickets.len()];
         let request = request_id(&clients.env);
         match class {
             Class::Validate => {
