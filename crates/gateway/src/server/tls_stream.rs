@@ -234,13 +234,14 @@ mod tests {
     use futures::FutureExt as _;
     use kindred_test_support::fuzz;
     use rustls::pki_types::PrivateKeyDer;
-    use rustls::{ClientConfig, ClientConnection, RootCertStore};
+    use rustls::version::{TLS12, TLS13};
+    use rustls::{ClientConfig, ClientConnection, RootCertStore, SupportedProtocolVersion};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
     use tokio_rustls::{TlsConnector, client};
 
     use super::*;
 
-    fn configs() -> (Arc<ServerConfig>, ClientConfig) {
+    fn configs(version: &'static SupportedProtocolVersion) -> (Arc<ServerConfig>, ClientConfig) {
         let issued = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
         let key = PrivateKeyDer::Pkcs8(issued.signing_key.serialize_der().into());
         let mut roots = RootCertStore::empty();
@@ -248,16 +249,17 @@ mod tests {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let server = ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions();
         let server = server.unwrap().with_no_client_auth().with_single_cert(vec![issued.cert.der().clone()], key);
-        let client = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let client = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[version]);
         (Arc::new(server.unwrap()), client.unwrap().with_root_certificates(roots).with_no_client_auth())
     }
 
     /// The client's bytes arrive in pieces of at most `piece_bytes`, and its records have at most `record_bytes`.
     async fn connect(
+        version: &'static SupportedProtocolVersion,
         piece_bytes: usize,
         record_bytes: Option<usize>,
     ) -> (TlsStream<impl Io>, client::TlsStream<impl Io>) {
-        let (server, mut client) = configs();
+        let (server, mut client) = configs(version);
         client.max_fragment_size = record_bytes;
         let (server_input, client_output) = duplex(piece_bytes);
         let (client_input, server_output) = duplex(4_096);
@@ -282,13 +284,23 @@ mod tests {
 
     #[tokio::test]
     async fn bytes_pass_however_they_are_cut_and_leave_no_buffer() {
-        for (piece_bytes, record_bytes) in [(1, None), (7, Some(32)), (1_000, Some(64)), (100_000, None)] {
-            let (mut server, mut client) = connect(piece_bytes, record_bytes).await;
+        let cases = [
+            (&TLS13, 1, None),
+            (&TLS13, 7, Some(32)),
+            (&TLS13, 1_000, Some(64)),
+            (&TLS13, 100_000, None),
+            (&TLS12, 7, Some(32)),
+            (&TLS12, 100_000, None),
+        ];
+        for (version, piece_bytes, record_bytes) in cases {
+            let (mut server, mut client) = connect(version, piece_bytes, record_bytes).await;
             for length in [1, CHUNK_BYTES, 70_000] {
                 transfer(&mut client, &mut server, length).await;
                 transfer(&mut server, &mut client, length).await;
                 assert_eq!([&server.incoming, &server.plaintext, &server.outgoing].map(Vec::capacity), [0; 3]);
-                client.get_mut().1.refresh_traffic_keys().unwrap();
+                if version == &TLS13 {
+                    client.get_mut().1.refresh_traffic_keys().unwrap();
+                }
             }
             let mut rest = Vec::new();
             tokio::try_join!(client.shutdown(), server.read_to_end(&mut rest)).unwrap();
@@ -300,7 +312,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_client_that_does_not_read_holds_one_record_and_its_loss_is_an_error() {
-        let (mut server, client) = connect(1_000, None).await;
+        let (mut server, client) = connect(&TLS13, 1_000, None).await;
         assert!(server.write_all(&vec![0; 100_000]).now_or_never().is_none());
         assert!(server.outgoing.len() <= CHUNK_BYTES);
         drop(client);
@@ -309,7 +321,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_damaged_record_gets_an_alert_and_ends_the_stream() {
-        let (mut server, mut client) = connect(1_000, None).await;
+        let (mut server, mut client) = connect(&TLS13, 1_000, None).await;
         client.get_mut().0.write_all(&[&[23, 3, 3, 0, 32][..], &[0; 32]].concat()).await.unwrap();
         assert_eq!(server.read_u8().await.unwrap_err().kind(), io::ErrorKind::InvalidData);
         assert!(server.read_u8().await.is_err() && server.write_u8(1).await.is_err());
@@ -326,7 +338,7 @@ mod tests {
 
     #[tokio::test]
     async fn damaged_and_endless_hellos_fail() {
-        let (server, mut client) = configs();
+        let (server, mut client) = configs(&TLS13);
         let hellos = [None, Some(64)].map(|record_bytes| {
             client.max_fragment_size = record_bytes;
             let mut client = ClientConnection::new(client.clone().into(), "localhost".try_into().unwrap()).unwrap();
