@@ -212,7 +212,10 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Phone(args) => runtime(1)?.block_on(phone::run(args)),
         Command::Companion(args) => runtime(1)?.block_on(companion::run(args)),
         Command::Token(args) => runtime(1)?.block_on(token::run(args)),
-        Command::Gateway(args) => runtime(0)?.block_on(gateway::run(*args)),
+        Command::Gateway(args) => {
+            gateway::memory::keep_unused_pages_free();
+            runtime(0)?.block_on(gateway::run(*args))
+        }
         Command::Edge(args) => runtime(0)?.block_on(sidecar::run(args)),
         Command::Probe(args) => runtime(1)?.block_on(probe::run(*args)),
         Command::Ctl(args) => runtime(1)?.block_on(ctl::run(args)),

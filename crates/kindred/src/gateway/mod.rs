@@ -3,6 +3,7 @@
 mod address_file;
 mod flags;
 mod links;
+pub mod memory;
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -11,6 +11,7 @@ mod hung_node;
 mod join;
 mod lan;
 mod links;
+mod memory;
 mod nonces;
 mod outages;
 mod ownership;
