@@ -248,7 +248,7 @@ impl World {
 
     /// The node's readiness, read directly instead of through its health endpoint.
     pub fn is_ready(&self, node: usize) -> bool {
-        self.is_up(node) && !self.is_paused(node) && self.replicas(node).is_some_and(|replicas| replicas.is_ready())
+        self.is_up(node) && !self.is_paused(node) && self.nodes.get(node).is_some_and(|it| it.is_ready())
     }
 
     /// The replicas of the node's process. Drop the result before the next step.

@@ -17,6 +17,7 @@ use kindred_wire::shards::{BoxFuture, FailpointHook};
 use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
 use rand::{RngExt as _, rngs::StdRng};
+use tokio::runtime::Handle;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use crate::clock::{self, NodeClock, env_with};
@@ -130,6 +131,7 @@ pub(super) struct SimNode {
     sync_ms_max: Arc<AtomicU64>,
     rng: Arc<Mutex<StdRng>>,
     replicas: Mutex<Weak<Replicas>>,
+    runtime: Mutex<Option<Handle>>,
     transfers: Mutex<Option<UnboundedSender<String>>>,
 }
 
@@ -158,6 +160,7 @@ impl SimNode {
             sync_ms_max: Arc::default(),
             rng: Arc::new(Mutex::new(rng)),
             replicas: Mutex::default(),
+            runtime: Mutex::default(),
             transfers: Mutex::default(),
         })
     }
@@ -195,6 +198,14 @@ impl SimNode {
         self.replicas.lock().upgrade()
     }
 
+    /// Judged by the process's own tokio clock. Between steps, tokio reads the system clock, which a test does not
+    /// simulate: on a busy machine it gets ahead, and every leader seems to have lost its quorum.
+    pub(super) fn is_ready(&self) -> bool {
+        let runtime = self.runtime.lock().clone();
+        let _entered = runtime.as_ref().map(Handle::enter);
+        self.replicas().is_some_and(|replicas| replicas.is_ready())
+    }
+
     /// Transfers leadership of every shard that the node leads to the named node.
     pub(super) fn transfer_leadership(&self, to: String) {
         if let Some(transfers) = &*self.transfers.lock() {
@@ -206,6 +217,7 @@ impl SimNode {
     pub(super) fn clear_process(&self) {
         self.up.store(false, Ordering::Relaxed);
         *self.replicas.lock() = Weak::new();
+        *self.runtime.lock() = None;
         *self.transfers.lock() = None;
         let _ = self.kill_switch.take_death();
     }
@@ -214,6 +226,7 @@ impl SimNode {
     pub(super) async fn run(self: Arc<Self>, setup: Setup) {
         let (sender, mut transfers) = unbounded_channel();
         *self.transfers.lock() = Some(sender);
+        *self.runtime.lock() = Some(Handle::current());
         let options = self.options(&setup);
         let critical = options.critical.clone();
         let node = match Node::start(options).await {
