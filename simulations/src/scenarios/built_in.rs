@@ -67,6 +67,7 @@ built_in! {
     "old-state",
     "older-copy",
     "one-node",
+    "overload",
     "outage",
     "own-session",
     "placement",

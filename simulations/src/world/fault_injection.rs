@@ -176,11 +176,20 @@ impl World {
         self.nodes[node].disk().set_free_bytes(limits.min());
     }
 
+    /// The longest delay among the node's active faults, so that one that ends does not heal another.
+    fn active_sync_delay(&self, node: usize) -> u64 {
+        let delays = self.active_faults.values().filter_map(|injection| match injection {
+            Injection::SlowDisk { node: target, sync_ms_max, .. } if *target == node => Some(*sync_ms_max),
+            _ => None,
+        });
+        delays.max().unwrap_or(0)
+    }
+
     fn heal_fault(&mut self, id: u64) -> Result<(), SimError> {
         let Some(injection) = self.active_faults.remove(&id) else { return Ok(()) };
         match &injection {
             Injection::DiskFull { node, .. } | Injection::DiskLow { node, .. } => self.update_free_space(*node),
-            Injection::SlowDisk { node, .. } => self.node(*node)?.set_sync_delay(0),
+            Injection::SlowDisk { node, .. } => self.node(*node)?.set_sync_delay(self.active_sync_delay(*node)),
             Injection::Pause { node, .. } => self.resume(*node)?,
             Injection::NamesGone { node, .. } => self.node(*node)?.resolver.set_failing(false),
             Injection::BadConfig { node, .. } => self.set_misconfigured(*node, false)?,

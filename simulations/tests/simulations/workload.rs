@@ -135,6 +135,12 @@ fn retry_storm_is_refused_and_pairing_recovers() {
 }
 
 #[test]
+fn a_crowd_waits_at_its_gateways_and_is_served() {
+    let summary = assert_passes("overload", 1, &["--only-faults", "none"]);
+    assert_reaches(&summary, &["new_pairings_shed", "served_after_refusal_at_gateway"]);
+}
+
+#[test]
 fn bad_policy_is_rolled_back() {
     assert_reaches(&assert_passes("bad-policy", 1, &[]), &["guardrail_rollback", "cohort_recovered"]);
     let calm = assert_passes("bad-policy", 2, &["--until-ms", "1"]);
