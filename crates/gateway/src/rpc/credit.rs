@@ -2,11 +2,12 @@
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
+use kindred_admission::limits::LINE_HOLD_MAX;
 use kindred_admission::{AddressPrefix, CREDIT_METADATA, Scope};
 use kindred_wire::pb::status::v1::DiagnoseRequest;
 use kindred_wire::reason::Reason;
-use kindred_wire::status::{Failure, SCOPE};
-use tonic::Response;
+use kindred_wire::status::{self, Failure, SCOPE};
+use tonic::{Response, Status};
 
 use super::{Call, CallResult, decode, encode};
 use crate::quota::Lane;
@@ -27,7 +28,14 @@ impl Call {
         let result = self.state.cluster.call_for_credit(self.method, message, metadata, room).await;
         match &result {
             Ok(_) => room.leave(device),
-            Err(error) if Reason::of(error) == Some(Reason::Overloaded) => self.refund(),
+            Err(error) if Reason::of(error) == Some(Reason::Overloaded) => {
+                self.refund();
+                // The node refuses some calls that got a turn, mostly at the start of a storm. Their users wait too.
+                if room.is_limited() && is_caused_by_load(error) {
+                    let retry_after = status::retry_after(error).unwrap_or(LINE_HOLD_MAX);
+                    return Err(Rejection::Credit { retry_after }.into_status());
+                }
+            }
             Err(_) => {}
         }
         result
@@ -54,4 +62,9 @@ impl Call {
         }
         self.forward(message).await
     }
+}
+
+/// An incident's throttle and the bound on open tickets have other scopes, which the user must be shown.
+fn is_caused_by_load(error: &Status) -> bool {
+    status::metadata(error).get(SCOPE).is_some_and(|scope| scope == Scope::Node.name() || scope == Scope::Shard.name())
 }

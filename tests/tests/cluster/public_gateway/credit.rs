@@ -15,7 +15,7 @@ use kindred_wire::net::{Tcp, channel};
 use kindred_wire::pb::status::v1::status_client::StatusClient;
 use kindred_wire::pb::status::v1::{DiagnoseRequest, GetSummaryRequest};
 use kindred_wire::reason::Reason;
-use kindred_wire::status::{metadata, retry_after};
+use kindred_wire::status::{Failure, metadata, retry_after};
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tower::ServiceExt as _;
@@ -28,6 +28,8 @@ const CROWD: usize = 30;
 #[derive(Default)]
 struct Proxy {
     is_transparent: AtomicBool,
+    /// If set, it refuses every new pairing with this scope.
+    refusal_scope: Mutex<Option<&'static str>>,
     paths: Mutex<Vec<String>>,
 }
 
@@ -40,6 +42,12 @@ impl Proxy {
             let response = node.clone().oneshot(request.map(tonic::body::Body::new));
             async move {
                 let mut response = response.await?;
+                if let Some(scope) = *proxy.refusal_scope.lock()
+                    && let Some(credit) = response.headers_mut().remove("kindred-credit")
+                {
+                    response = tonic::Status::from(Failure::new(Reason::Overloaded).with("scope", scope)).into_http();
+                    response.headers_mut().insert("kindred-credit", credit);
+                }
                 if let Some(credit) = response.headers_mut().get_mut("kindred-credit")
                     && !proxy.is_transparent.load(Ordering::Relaxed)
                 {
@@ -95,6 +103,18 @@ async fn a_gateway_without_credit_refuses_by_itself_and_at_no_cost_to_the_user()
         status().diagnose(report("PROOF_INVALID")).await.unwrap();
         assert_eq!(proxy.calls("Diagnose"), 1);
         gateway.wait_metric("kindred_gateway_rejections_total", "cause=\"credit\"", refusals as f64).await;
+
+        // A user whom the node refuses after a turn keeps waiting too, unless the cause is not the load.
+        for (scope, is_waiting) in [("shard", true), ("incident", false)] {
+            *proxy.refusal_scope.lock() = Some(scope);
+            let calls = proxy.calls("OpenTicket");
+            let error = wait_for("a turn", async || {
+                let error = site.users.open(&once).await.map(drop).unwrap_err();
+                if proxy.calls("OpenTicket") > calls { Ok(error) } else { Err(error.to_string()) }
+            });
+            assert_eq!(metadata(error.await.status().unwrap()).contains_key("waiting"), is_waiting, "{scope}");
+        }
+        *proxy.refusal_scope.lock() = None;
 
         proxy.is_transparent.store(true, Ordering::Relaxed);
         wait_for("a turn", async || site.users.open(&once).await.map(drop).map_err(|error| error.to_string())).await;
