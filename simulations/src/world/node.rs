@@ -1,12 +1,12 @@
 //! One simulated node: the state that outlives its processes, and how a process starts and dies.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use kindred_core::cluster::version::{Build, ClusterVersion};
-use kindred_core::id::AccountId;
+use kindred_core::id::{AccountId, ShardId};
 use kindred_node::{EventOptions, FailpointMode, Node, Options, WebhookEndpoint};
 use kindred_replica::Replicas;
 use kindred_store::engine::Error as StoreError;
@@ -133,6 +133,8 @@ pub(super) struct SimNode {
     replicas: Mutex<Weak<Replicas>>,
     runtime: Mutex<Option<Handle>>,
     transfers: Mutex<Option<UnboundedSender<String>>>,
+    /// The terms that a fault has ended with a transfer. Unlike a handover, it gives the leader no time to prepare.
+    pub(super) forced_transfers: Mutex<BTreeSet<(ShardId, u64)>>,
 }
 
 impl SimNode {
@@ -162,6 +164,7 @@ impl SimNode {
             replicas: Mutex::default(),
             runtime: Mutex::default(),
             transfers: Mutex::default(),
+            forced_transfers: Mutex::default(),
         })
     }
 
@@ -255,6 +258,7 @@ impl SimNode {
                 // Skip a transfer to self: openraft would wait for another leader, indefinitely if this is the only
                 // voter.
                 if let Some(successor) = successor.filter(|id| *id != replica.id) {
+                    self.forced_transfers.lock().insert((replica.shard(), replica.term()));
                     let _ = replica.raft.trigger().transfer_leader(successor).await;
                 }
             }

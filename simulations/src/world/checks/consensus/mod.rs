@@ -63,7 +63,8 @@ impl Auditor for Consensus {
 impl World {
     /// Whether this term has ended with a transfer that may lose no ticket (I57). It answers once for each term.
     pub fn take_handover(&mut self, shard: ShardId, term: u64) -> bool {
-        self.checks.consensus.0.borrow_mut().handovers.remove(&(shard, term)).unwrap_or(false)
+        let is_forced = self.nodes.iter().any(|node| node.forced_transfers.lock().remove(&(shard, term)));
+        self.checks.consensus.0.borrow_mut().handovers.remove(&(shard, term)).unwrap_or(false) && !is_forced
     }
 
     pub(super) fn check_consensus(&mut self) {
