@@ -57,7 +57,9 @@ async fn run_steps(run: &Run<'_>, narrator: &mut Narrator, figures: &mut Figures
     let operator = Client::connect(net, &cluster.gateways())?;
     let gateway = connect::net(cluster.tls.as_deref(), Role::Gateway.name())?;
     let traffic = Traffic::new(&harness);
-    let users = Users::new(&harness, Client::connect(gateway, &cluster.gateways())?);
+    // A ticket belongs to the region of the node that opens it. If the users failed over during a symptom, their first
+    // region would get no healthy attempts, and so would never show that the symptom has ended.
+    let users = Users::new(&harness, Client::connect(gateway, &cluster.gateways()[..1])?);
     let mut story = Story { harness: &harness, traffic: &traffic, users: &users, operator, narrator, figures };
     let result = replay(&mut story).await;
     harness.shut_down(&mut cluster)?;
