@@ -71,7 +71,9 @@
 //! }
 //! ```
 
+use std::panic::RefUnwindSafe;
 use std::str::FromStr;
+use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -100,9 +102,12 @@ pub fn request_id(env: &Env) -> RequestId {
 #[derive(Clone)]
 pub struct Device {
     key: SecretKey,
+    signer: Option<Arc<Signer>>,
     cluster: ClusterId,
     nonces: Nonces,
 }
+
+type Signer = dyn Fn(&[u8]) -> Option<Signature> + Send + Sync + RefUnwindSafe;
 
 /// The signer of a call, and the topic under which the call's nonce is read and the next one stored.
 pub(crate) struct SigningContext<'a> {
@@ -130,7 +135,14 @@ impl Device {
 
     /// Derives a key of either type from a seed of 32 random bytes. Both types sign deterministically.
     pub fn with_key_type(key_type: KeyType, seed: &[u8; 32], cluster: ClusterId) -> Self {
-        Self { key: SecretKey::new(key_type, seed), cluster, nonces: Nonces::default() }
+        Self { key: SecretKey::new(key_type, seed), signer: None, cluster, nonces: Nonces::default() }
+    }
+
+    /// Signs with another implementation of the same key, unless that fails.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_signer(self, signer: Arc<Signer>) -> Self {
+        Self { signer: Some(signer), ..self }
     }
 
     /// The public key.
@@ -221,7 +233,7 @@ impl Device {
     }
 
     pub(crate) fn signature(&self, bytes: &[u8]) -> Signature {
-        self.key.sign(bytes)
+        self.signer.as_ref().and_then(|sign| sign(bytes)).unwrap_or_else(|| self.key.sign(bytes))
     }
 }
 

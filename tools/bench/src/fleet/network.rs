@@ -12,6 +12,7 @@ use super::args::Sdk;
 use super::gateway::LOAD_BALANCER;
 use super::sdk::{Client, Context};
 use super::transport::{Connection, Endpoint, Route};
+use crate::harness::devices;
 
 #[derive(Clone, Copy)]
 pub(super) enum Sharing {
@@ -55,7 +56,7 @@ impl Network {
     }
 
     pub(super) fn new_key(&self, key_type: KeyType) -> Device {
-        Device::with_key_type(key_type, &self.context.env.random(), self.cluster)
+        devices::from_seed(key_type, &self.context.env.random(), self.cluster)
     }
 
     pub(super) fn new_browser(&self) -> Client {

@@ -74,7 +74,7 @@ impl<'a> Fixtures<'a> {
 
     /// A device with a new key and no nonce.
     pub(crate) fn device(&self) -> Device {
-        Device::with_key_type(self.key_type, &self.env.random(), self.cluster)
+        super::devices::from_seed(self.key_type, &self.env.random(), self.cluster)
     }
 
     pub(crate) fn envelope(&self) -> Vec<u8> {

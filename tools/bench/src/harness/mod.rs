@@ -1,6 +1,7 @@
 //! The cluster under test, its clients and its test data.
 
 pub(crate) mod bulk_import;
+pub(crate) mod devices;
 pub(crate) mod fixtures;
 pub(crate) mod numbered;
 pub(crate) mod raw_rpc;

@@ -9,8 +9,8 @@ use kindred_core::crypto::canonical::sha256;
 use kindred_core::id::{AccountId, ClusterId, SessionId};
 use kindred_core::limits::COMPANION_LIMIT_MAX;
 
-use super::Harness;
 use super::bulk_import::{AUTH_EPOCH, AccountShape};
+use super::{Harness, devices};
 
 /// Deriving a key for every session would slow the import down. With this many, equal keys rarely share a storage
 /// block, where compression would make the accounts look smaller than they are.
@@ -61,7 +61,7 @@ impl NumberedAccounts {
 }
 
 fn device(key_type: KeyType, cluster: ClusterId, session: u64) -> Device {
-    Device::with_key_type(key_type, &hash("key", session % KEYS), cluster)
+    devices::from_seed(key_type, &hash("key", session % KEYS), cluster)
 }
 
 fn hash(purpose: &str, number: u64) -> [u8; 32] {
