@@ -8,6 +8,8 @@ use futures::channel::mpsc;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 use kindred_client::LinkedDevice;
+use kindred_core::id::RegionIndex;
+use kindred_core::model::Requester;
 use kindred_frontend::middleware::router::{Router, Services};
 use kindred_gateway::{Config, Ownership, PublicGateway};
 use kindred_wire::calls::calls;
@@ -16,6 +18,9 @@ use kindred_wire::net::{Listener, Net, Stream, Tcp};
 use kindred_wire::pb::edge::v1::multiplex_request::Action;
 use kindred_wire::pb::edge::v1::watches_server::{Watches, WatchesServer};
 use kindred_wire::pb::edge::v1::{MultiplexReply, MultiplexRequest, RelayReply, RelayRequest};
+use kindred_wire::pb::pairing::v1::WatchTicketRequest;
+use kindred_wire::pb::pairing::v1::pairing_client::PairingClient;
+use kindred_wire::pb::pairing::v1::watch_ticket_request::Access;
 use kindred_wire::pb::session::v1::session_client::SessionClient;
 use kindred_wire::pb::session::v1::watch_account_reply::Event;
 use kindred_wire::pb::session::v1::{WatchAccountReply, WatchAccountRequest};
@@ -24,8 +29,10 @@ use kindred_wire::shards::BoxFuture;
 use kindred_wire::token::{Audience, LEEWAY_S};
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
+use tonic_health::ServingStatus;
+use tonic_health::server::{HealthReporter, health_reporter};
 
-use crate::support::{Cluster, serve};
+use crate::support::{Cluster, MemoryShards, routes, serve};
 
 const HEARTBEAT_MS: u64 = 30_000;
 /// More than the gateway resumes at once.
@@ -33,10 +40,14 @@ const WATCHES: usize = 150;
 
 /// Starts a gateway for the node in the north, and returns its address.
 async fn start_gateway(cluster: &Cluster, net: Arc<dyn Net>) -> String {
+    start_gateway_for(cluster, net, &["north".to_owned()]).await
+}
+
+async fn start_gateway_for(cluster: &Cluster, net: Arc<dyn Net>, nodes: &[String]) -> String {
     let mut config = Config::new(Ownership::OpenRegistration);
     // A session may have a sixteenth as many watches.
     config.limits.requests_per_address_max = 16 * WATCHES;
-    let gateway = PublicGateway::new(config, net, &["north".to_owned()], &cluster.env).unwrap();
+    let gateway = PublicGateway::new(config, net, nodes, &cluster.env).unwrap();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     tokio::spawn(gateway.serve(listener, Default::default(), std::future::pending()));
@@ -95,6 +106,55 @@ async fn a_watch_ends_at_the_first_heartbeat_after_its_unlink_is_suspended() {
     assert_eq!(Reason::of(&error), Some(Reason::ShardUnavailable), "{error}");
     assert!(error.message().contains("the session is suspended"), "{error}");
     heartbeat_after(&cluster, 0, &mut sibling).await.unwrap();
+}
+
+/// Starts a further node in the north, which answers health checks.
+async fn start_node(cluster: &Cluster, address: &'static str) -> (Arc<MemoryShards>, HealthReporter) {
+    let shards = Arc::new(MemoryShards::at(cluster.groups.clone(), RegionIndex(0)));
+    let (reporter, health) = health_reporter();
+    reporter.set_service_status("allow-degraded", ServingStatus::Serving).await;
+    let services = routes(shards.clone(), cluster.failpoints.clone(), &cluster.env).with(health);
+    serve(&*cluster.net, address, Router::without_authz(&services, &cluster.env), Arc::default()).await;
+    (shards, reporter)
+}
+
+async fn final_error<T>(mut watch: Streaming<T>) -> Status {
+    loop {
+        match watch.message().await {
+            Ok(event) => assert!(event.is_some(), "the watch ended without an error"),
+            Err(error) => return error,
+        }
+    }
+}
+
+#[tokio::test]
+async fn watches_leave_a_node_that_is_cut_off_from_its_peers() {
+    let (cluster, mut phone) = Cluster::with_account("north").await;
+    let (laptop, _) = cluster.link("north", &mut phone).await;
+    let (first, first_health) = start_node(&cluster, "first").await;
+    let (_, second_health) = start_node(&cluster, "second").await;
+    // The watches then start at the first node, whichever is checked sooner.
+    second_health.set_service_status("", ServingStatus::NotServing).await;
+    second_health.set_service_status("allow-degraded", ServingStatus::NotServing).await;
+    let gateway = start_gateway_for(&cluster, cluster.net.clone(), &["first", "second"].map(str::to_owned)).await;
+    let account_watch = open_watch(&gateway, &laptop, &short_token(&cluster, &laptop).await).await;
+    let client = cluster.client(&["north"]);
+    let opened = client.open(&cluster.device(), &Requester::default(), cluster.request()).await.unwrap();
+    let request = WatchTicketRequest { ticket: opened.ticket, access: Some(Access::WatchSecret(opened.watch_secret)) };
+    let mut pairing = PairingClient::new(calls(Arc::new(Tcp), &gateway).unwrap());
+    let ticket_watch = pairing.watch_ticket(request).await.unwrap().into_inner();
+
+    first.cut_off();
+    first_health.set_service_status("", ServingStatus::NotServing).await;
+    second_health.set_service_status("", ServingStatus::Serving).await;
+    client.unlink(&phone, &laptop.session, cluster.request()).await.unwrap();
+
+    // A watch that stayed would end with the first node's SHARD_UNAVAILABLE.
+    let error = final_error(account_watch).await;
+    assert_eq!(Reason::of(&error), Some(Reason::SignedOut), "{error}");
+    let error = final_error(ticket_watch).await;
+    assert_eq!(Reason::of(&error), Some(Reason::ShardUnavailable), "{error}");
+    assert!(error.message().contains("the gateway lost its node"), "{error}");
 }
 
 /// Connects every address to the current target, and cuts its connections when the target changes.

@@ -52,6 +52,9 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(20);
 const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
+/// A node that is degraded for this long while another one serves counts as cut off from its peers. The checks of two
+/// nodes are not simultaneous, so they differ briefly during an election, and when a shard loses its quorum.
+const CUT_OFF_AFTER: Duration = Duration::from_secs(2);
 /// The health service that a node reports as serving even if a shard has no quorum.
 const ALLOW_DEGRADED: &str = "allow-degraded";
 
@@ -234,6 +237,7 @@ impl Cluster {
     }
 
     async fn check_node(&self, node: &Node) {
+        let mut suspected_since: Option<Instant> = None;
         loop {
             if let Some(connection) = node.urgent_connections.connection() {
                 let (result, is_degraded) = match check_service(&connection, "").await {
@@ -249,6 +253,11 @@ impl Cluster {
             }
             let serving = self.nodes.borrow().iter().filter(|node| node.is_serving()).count();
             metrics::gauge!(crate::metrics::NODES).set(serving as f64);
+            let is_suspected = serving > 0 && node.is_degraded.load(Ordering::Relaxed);
+            suspected_since = is_suspected.then(|| suspected_since.unwrap_or_else(Instant::now));
+            if let Some(since) = suspected_since.filter(|since| since.elapsed() >= CUT_OFF_AFTER) {
+                node.watches.end_stale_streams(since);
+            }
             sleep(HEALTH_INTERVAL).await;
         }
     }

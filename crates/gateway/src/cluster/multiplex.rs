@@ -29,6 +29,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
 use super::buffer::{Buffer, Events, Interruption};
+use super::unavailable;
 
 /// A stream takes no new watch after this long. A node closes a connection after half an hour, so no watch starts just
 /// before that.
@@ -40,6 +41,8 @@ const UNAVAILABLE_AGE_MAX: Duration = Duration::from_secs(5);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a node that lacks a method is not asked again. Only its first refusal is logged.
 const UNSUPPORTED_FOR: Duration = Duration::from_secs(60);
+/// A stream is stale if its node has reported no fresh shard on it for this long.
+const STALE_AFTER: Duration = Duration::from_secs(2);
 
 /// The request for a watch on a shared stream.
 #[derive(Clone)]
@@ -84,6 +87,8 @@ struct Watches {
     /// Closed once the stream has ended. The gateway's limit on streams bounds it while the node reads.
     requests: mpsc::UnboundedSender<pb::RelayRequest>,
     age_max: Duration,
+    /// When the node last reported a fresh shard. It does so only while the stream has account watches.
+    fresh_at: Option<Instant>,
     last_id: u64,
     open: BTreeMap<u64, Watch>,
     heartbeats: Heartbeats,
@@ -151,6 +156,27 @@ impl Multiplexer {
         }
     }
 
+    /// Makes the watches leave a node that is cut off from its peers, as if their connections were lost.
+    ///
+    /// Behind a load balancer, a stream may lead to another node than the health check, so only stale ones end. Those
+    /// of release 0.3.0 report no freshness, and stay. So do later streams, whose watches no other node has accepted.
+    pub(super) fn end_stale_streams(&self, opened_before: Instant) {
+        let streams = self.streams.lock();
+        for stream in streams.iter().filter(|it| it.protocol == Protocol::Relay && it.opened < opened_before) {
+            let mut watches = stream.watches.lock();
+            if watches.requests.is_closed() || watches.fresh_at.is_some_and(|at| at.elapsed() < STALE_AFTER) {
+                continue;
+            }
+            tracing::warn!(
+                node = %self.address,
+                watches = watches.open.len(),
+                "node is degraded while another one is serving, so its watches move; check that it reaches its peers"
+            );
+            // A refused start goes to the next node. The stream's task ends once it finds the stream idle.
+            watches.end_all(|| Start::Refused(unavailable("the gateway's node is cut off from its peers")));
+        }
+    }
+
     fn best_protocol(&self) -> Option<Protocol> {
         let unsupported_until = self.unsupported_until.lock();
         let may_work = |protocol: &Protocol| unsupported_until.get(protocol).is_none_or(|at| Instant::now() >= *at);
@@ -210,14 +236,7 @@ impl Stream {
             () = self.close_when_idle() => return,
         };
         let status = ended.err().unwrap_or_else(|| Status::unavailable("the node ended the stream"));
-        let mut watches = self.watches.lock();
-        watches.requests.close_channel();
-        for watch in std::mem::take(&mut watches.open).into_values() {
-            match watch.started {
-                Some(started) => _ = started.send(Start::StreamFailed(status.clone())),
-                None => watch.buffer.fail(Interruption::ConnectionLost),
-            }
-        }
+        self.watches.lock().end_all(|| Start::StreamFailed(status.clone()));
     }
 
     async fn receive(
@@ -258,7 +277,7 @@ fn without_token(request: pb::RelayRequest) -> pb::MultiplexRequest {
 impl Watches {
     fn new(requests: mpsc::UnboundedSender<pb::RelayRequest>) -> Self {
         let heartbeats = Heartbeats::new(HEARTBEAT_MS);
-        Self { requests, age_max: AGE_MAX, last_id: 0, open: BTreeMap::new(), heartbeats }
+        Self { requests, age_max: AGE_MAX, fresh_at: None, last_id: 0, open: BTreeMap::new(), heartbeats }
     }
 
     fn start(&mut self, WatchStart { action, token, holder }: WatchStart, watch: Watch) -> u64 {
@@ -286,7 +305,21 @@ impl Watches {
         }
     }
 
+    /// The watches that have not started yet get `failure`.
+    fn end_all(&mut self, failure: impl Fn() -> Start) {
+        self.requests.close_channel();
+        for watch in std::mem::take(&mut self.open).into_values() {
+            match watch.started {
+                Some(started) => _ = started.send(failure()),
+                None => watch.buffer.fail(Interruption::ConnectionLost),
+            }
+        }
+    }
+
     fn apply(&mut self, reply: pb::RelayReply) {
+        if reply.freshness.as_ref().is_some_and(|freshness| !freshness.shards.is_empty()) {
+            self.fresh_at = Some(Instant::now());
+        }
         let heartbeats = self.heartbeats.apply(&reply);
         for validation in reply.validations {
             if let Some(watch) = self.open.get_mut(&validation.id) {
@@ -354,6 +387,31 @@ mod tests {
             registration
         });
         assert_eq!(registrations.each_ref().map(|registration| registration.id), [1, 1, 2, 3]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_stale_relay_streams_that_predate_the_suspicion_leave_their_node() {
+        let report = |shards| pb::RelayReply {
+            freshness: Some(pb::WatchFreshness { shards, ..Default::default() }),
+            ..Default::default()
+        };
+        for (protocol, is_earlier, is_fresh, ends) in [
+            (Protocol::Relay, true, false, true),
+            (Protocol::Relay, true, true, false),
+            (Protocol::Relay, false, false, false),
+            (Protocol::Multiplex, true, false, false),
+        ] {
+            let (requests, _queued) = mpsc::unbounded();
+            let opened = Instant::now();
+            let stream = Arc::new(Stream { protocol, opened, watches: Mutex::new(Watches::new(requests)) });
+            stream.watches.lock().apply(report(vec![pb::FreshShard::default()]));
+            sleep(STALE_AFTER).await;
+            stream.watches.lock().apply(report(Vec::from_iter(is_fresh.then(pb::FreshShard::default))));
+            let multiplexer = Multiplexer::new(Arc::new(kindred_wire::net::Tcp), "127.0.0.1:0".to_owned(), 2);
+            multiplexer.streams.lock().push(stream.clone());
+            multiplexer.end_stale_streams(if is_earlier { Instant::now() } else { opened });
+            assert_eq!(stream.takes_watches(), !ends, "earlier: {is_earlier}, fresh: {is_fresh}");
+        }
     }
 
     #[tokio::test(start_paused = true)]

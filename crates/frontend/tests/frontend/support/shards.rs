@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use kindred_core::cluster::features::{Feature, Features};
@@ -551,11 +551,19 @@ pub struct MemoryShards {
     node: Option<&'static str>,
     /// No call to a shard ever completes.
     is_unresponsive: bool,
+    is_cut_off: Arc<AtomicBool>,
 }
 
 impl MemoryShards {
     pub fn at(groups: Arc<Groups>, region: RegionIndex) -> Self {
-        Self { groups, region, gateways: Arc::default(), node: None, is_unresponsive: false }
+        Self {
+            groups,
+            region,
+            gateways: Arc::default(),
+            node: None,
+            is_unresponsive: false,
+            is_cut_off: Arc::default(),
+        }
     }
 
     pub fn named(self, node: &'static str) -> Self {
@@ -563,7 +571,18 @@ impl MemoryShards {
     }
 
     pub fn unresponsive(&self) -> Self {
-        Self { groups: self.groups.clone(), gateways: self.gateways.clone(), is_unresponsive: true, ..*self }
+        Self {
+            groups: self.groups.clone(),
+            gateways: self.gateways.clone(),
+            is_unresponsive: true,
+            is_cut_off: self.is_cut_off.clone(),
+            ..*self
+        }
+    }
+
+    /// Makes this node's reads fail from now on, while those of the others work.
+    pub fn cut_off(&self) {
+        self.is_cut_off.store(true, Ordering::SeqCst);
     }
 }
 
@@ -621,6 +640,9 @@ impl ShardData for MemoryShards {
         if self.is_unresponsive {
             return Box::pin(std::future::pending());
         }
+        if self.is_cut_off.load(Ordering::SeqCst) {
+            return Box::pin(std::future::ready(Err(ShardError::Unavailable { retry_after_ms: 1_000 })));
+        }
         if level == Consistency::Linearizable {
             self.groups.note_leader_call("read", &query);
         }
@@ -655,7 +677,7 @@ impl ShardData for MemoryShards {
 
 impl LocalReplicas for MemoryShards {
     fn query_applied(&self, shard: ShardId, query: &Query) -> Option<ReadResult> {
-        if self.is_unresponsive || !self.has_replica(shard) {
+        if self.is_unresponsive || self.is_cut_off.load(Ordering::SeqCst) || !self.has_replica(shard) {
             return None;
         }
         let keys = self.groups.ticket_keys(shard);
