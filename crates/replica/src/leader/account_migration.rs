@@ -82,8 +82,9 @@ pub(crate) async fn run(replica: Arc<Replica>, shards: Arc<dyn ShardData>) {
 type DueMigration = (u64, AccountId, u64);
 
 fn due_migrations(view: &dyn View, now_ms: u64, first: &mut u64) -> Result<Vec<DueMigration>, ReadError> {
-    let is_due = |item: &OutboxItem| item.due_ms <= now_ms && matches!(item.effect, Effect::MoveHome { .. });
-    let migrations = scan_outbox(view, first, is_due)?.into_iter().filter_map(|item| match item.effect {
+    let is_move = |effect: &Effect| matches!(effect, Effect::MoveHome { .. });
+    let is_due = |item: &OutboxItem| item.due_ms <= now_ms;
+    let migrations = scan_outbox(view, first, is_move, is_due)?.into_iter().filter_map(|item| match item.effect {
         Effect::MoveHome { account, home_epoch } => Some((item.id, account, home_epoch)),
         _ => None,
     });
@@ -279,24 +280,26 @@ mod tests {
     }
 
     #[test]
-    fn stalled_effects_do_not_starve_migrations() {
+    fn a_backlog_of_other_effects_is_read_once_and_does_not_starve_migrations() {
         let ann = AccountId::new(b"ann").unwrap();
         let mut memory = Memory::default();
         let home = RegionIndex(1);
         let stalled =
             || Effect::RevokeStatusIndexes { shard: None, account: ann.clone(), home, status_indexes: vec![1] };
-        let mut changes: Vec<_> = (10..3_000).map(|id| outbox_item(id, stalled())).collect();
+        let mut changes: Vec<_> = (10..20_000).map(|id| outbox_item(id, stalled())).collect();
         changes.extend(
-            (3_000..3_004).map(|id| outbox_item(id, Effect::MoveHome { account: ann.clone(), home_epoch: id })),
+            (20_000..20_004).map(|id| outbox_item(id, Effect::MoveHome { account: ann.clone(), home_epoch: id })),
         );
         memory.write(&changes);
         let mut first = 0;
         assert!(due_migrations(&memory, 4, &mut first).unwrap().is_empty(), "too early");
-        assert_eq!(first, 10);
+        assert!((16_000..20_000).contains(&first), "one scan is limited, and the next continues it: {first}");
+        assert!(due_migrations(&memory, 4, &mut first).unwrap().is_empty(), "too early");
+        assert_eq!(first, 20_000);
         let all = due_migrations(&memory, 5, &mut first).unwrap();
         let order = |latest| round_robin(all.clone(), latest).into_iter().map(|(id, ..)| id).collect::<Vec<_>>();
-        assert_eq!(order(0), [3_000, 3_001, 3_002, 3_003]);
-        assert_eq!(order(3_001), [3_002, 3_003, 3_000, 3_001]);
-        assert_eq!(order(3_003), order(0));
+        assert_eq!(order(0), [20_000, 20_001, 20_002, 20_003]);
+        assert_eq!(order(20_001), [20_002, 20_003, 20_000, 20_001]);
+        assert_eq!(order(20_003), order(0));
     }
 }

@@ -104,20 +104,23 @@ impl Outbox {
     async fn deliver_batch(&self, Lane { is_deferred, unreachable, first }: &mut Lane) -> Vec<u64> {
         let replica = self.replica.as_ref();
         let shards = self.shards.as_ref();
-        // Migrations have their own driver. Both kinds filtered here can be numerous during a region outage.
+        // Migrations have their own driver. The cluster version decides which lane takes a settlement.
+        let is_own = |effect: &Effect| match effect {
+            Effect::MoveHome { .. } => false,
+            Effect::Settle { .. } => true,
+            _ => !*is_deferred,
+        };
         let is_wanted = |item: &OutboxItem| match &item.effect {
             effect if is_deferred_at_target(replica, effect) != *is_deferred => false,
             _ if self.delivered.lock().contains(&item.id) => false,
-            Effect::MoveHome { .. } => false,
+            // These can be numerous during a region outage.
             Effect::RevokeStatusIndexes { .. } => {
                 route_effect(shards, item).is_some_and(|(shard, _)| !unreachable.contains_key(&shard))
             }
             _ => true,
         };
-        let Some(items) = replica.ok_or_report(replica.state.read(|view, _| scan_outbox(view, first, is_wanted)))
-        else {
-            return Vec::new();
-        };
+        let scanned = replica.state.read(|view, _| scan_outbox(view, first, is_own, is_wanted));
+        let Some(items) = replica.ok_or_report(scanned) else { return Vec::new() };
         let now_ms = replica.state.read(|_, live| live.time_ms);
         let routed = items.into_iter().filter_map(|item| {
             let (target, command) = route_effect(shards, &item)?;
@@ -168,31 +171,33 @@ impl Outbox {
     }
 }
 
-/// Returns the outbox items that match `is_wanted`. `first` tracks the lowest live id, which never decreases, so that
-/// scans skip the deletion markers of past effects.
+/// Returns the items that the caller wants now, among the effects that can ever be its own. `first` moves to the lowest
+/// of those, so that later scans skip the deletion markers of past effects, and the backlog of other callers. Reading
+/// that backlog for every new effect would take the processor from those who must deliver it.
 pub(super) fn scan_outbox(
     view: &dyn View,
     first: &mut u64,
+    is_own: impl Fn(&Effect) -> bool,
     is_wanted: impl Fn(&OutboxItem) -> bool,
 ) -> Result<Vec<OutboxItem>, ReadError> {
-    let next = Shard::of(view)?.next_effect;
     let mut wanted = Vec::new();
     let mut lowest = None;
     let mut from = *first;
     let mut scanned = 0;
     while wanted.len() < EFFECTS_PER_SCAN_MAX && scanned < EFFECTS_SCANNED_MAX {
-        let items = view.outbox(from, EFFECTS_PER_SCAN_MAX)?;
-        let (Some(head), Some(last)) = (items.first(), items.last()) else { break };
-        lowest = lowest.or(Some(head.id));
-        from = last.id + 1;
+        let mut items = view.outbox(from, EFFECTS_PER_SCAN_MAX)?;
         scanned += items.len();
-        let is_last_page = items.len() < EFFECTS_PER_SCAN_MAX;
+        let next_page = items.get(EFFECTS_PER_SCAN_MAX - 1).map(|last| last.id + 1);
+        items.retain(|item| is_own(&item.effect));
+        lowest = lowest.or(items.first().map(|item| item.id));
         wanted.extend(items.into_iter().filter(&is_wanted));
-        if is_last_page {
+        let Some(next_page) = next_page else {
+            from = Shard::of(view)?.next_effect;
             break;
-        }
+        };
+        from = next_page;
     }
-    *first = lowest.unwrap_or(next);
+    *first = lowest.unwrap_or(from);
     Ok(wanted)
 }
 
