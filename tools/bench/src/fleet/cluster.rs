@@ -12,17 +12,24 @@ use kindred_cli::config::{Admission, Listen, OFF};
 use kindred_client::{KeyType, LinkedDevice};
 use kindred_core::env::Env;
 use kindred_core::limits::COMPANION_LIMIT_MAX;
-use kindred_wire::pb::session::v1::Level;
+use kindred_wire::convert::raw;
+use kindred_wire::pb::session::v1::{Level, ValidateReply, ValidateRequest};
+use prost::Message as _;
 use tokio::time::{Instant, sleep};
 
 use super::args::{Args, DEVICES_PER_ACCOUNT, Phase};
+use super::checksums::time_until_gap;
+use crate::compare::peers::process::poll_until;
 use crate::harness::bulk_import::{AccountShape, TestAccount};
 use crate::harness::numbered::NumberedAccounts;
+use crate::harness::raw_rpc::unary;
 use crate::harness::turn::wait_idle;
 use crate::harness::{ClusterArgs, Harness, print_status, restart_with};
+use crate::workloads::validate::VALIDATE;
 
 const NODES: usize = 3;
 const BALANCE_TIMEOUT: Duration = Duration::from_secs(120);
+const FIRST_CHECKSUM_TIMEOUT: Duration = Duration::from_secs(1_800);
 const READ_CONCURRENCY: usize = 16;
 /// The limit leaves room for the browsers of the pairings.
 const ACCOUNT: AccountShape =
@@ -181,6 +188,36 @@ impl<'a> StoredCluster<'a> {
         });
         let read = reads.buffer_unordered(READ_CONCURRENCY).try_collect::<()>().await;
         read.map_err(anyhow::Error::msg).context("read the fleet's accounts")
+    }
+
+    /// Returns when the nodes will compute no state checksum for `length`, if the store is large enough to matter.
+    pub(super) async fn wait_between_checksums(&self, length: Duration) -> anyhow::Result<()> {
+        if self.stored_count < STORED_PHONES_MAX {
+            return Ok(());
+        }
+        let operator = self.harness.cluster.operator()?;
+        // A shard's size is known once the checksum that follows its start has ended.
+        let sizes = async || {
+            let sizes: Vec<_> = operator.topology().await?.shards.iter().map(|shard| shard.bytes).collect();
+            ensure!(!sizes.contains(&0), "a shard has no size yet");
+            Ok(sizes)
+        };
+        let sizes = poll_until("the first state checksums", FIRST_CHECKSUM_TIMEOUT, sizes).await?;
+        let phone = self.stored.primary(0)?;
+        let request = ValidateRequest {
+            account: raw(phone.account.as_bytes()),
+            session: raw(phone.session.as_bytes()),
+            level: Level::Linearizable.into(),
+            ..ValidateRequest::default()
+        };
+        let reply: ValidateReply =
+            unary(&self.harness.channels[0][0], VALIDATE, request.encode_to_vec().into()).await?;
+        let wait = time_until_gap(&sizes, reply.shard_time_ms, length);
+        if !wait.is_zero() {
+            print_status(&format!("waiting {} s for a gap between state checksums", wait.as_secs()));
+        }
+        sleep(wait).await;
+        Ok(())
     }
 
     /// The phones of up to `count` accounts, starting with those that have no connected device.

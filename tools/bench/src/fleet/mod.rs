@@ -23,6 +23,7 @@
 //! - **Idle devices** cost what the servers use with them, minus what they use with the same accounts and no device.
 //!   Nothing renews meanwhile. The nodes' background load varies by a few milliseconds per second, so a cost of a few
 //!   microseconds per device shows only with tens of thousands of devices.
+//! - **State checksums** are background load, so with many stored accounts each cost is measured between two of them.
 //! - **Memory** is the resident set without mapped files. The nodes restart after the import, and their allocator
 //!   returns freed pages to the kernel even while they are idle. The gateway's allocator has its default settings.
 //! - **Renewals, pairings and QR pages** run beside the idle fleet, whose cost is subtracted. Heartbeats come in waves
@@ -56,6 +57,7 @@
 //! resume a watch. Redis Pub/Sub stores nothing, so a subscriber that is away misses the message.
 
 mod args;
+mod checksums;
 mod cluster;
 mod direct;
 mod gateway;

@@ -15,6 +15,7 @@ impl Run<'_, '_> {
     /// Measures the servers without devices, in two halves whose difference shows the noise.
     pub(super) async fn empty(&mut self) -> anyhow::Result<Usage> {
         self.cluster.read_fleet().await?;
+        self.cluster.wait_between_checksums(self.args.settling_time() + self.args.phase_length()).await?;
         let half = self.args.phase_length() / 2;
         let first = self.meter.rest("empty", self.args.settling_time(), half).await;
         let second = self.meter.rest("empty", Duration::ZERO, half).await;
@@ -29,6 +30,7 @@ impl Run<'_, '_> {
 
     pub(super) async fn costs(&mut self, empty: Option<Usage>) -> anyhow::Result<()> {
         sleep(self.args.settling_time()).await;
+        self.cluster.wait_between_checksums(self.args.idle_length()).await?;
         let entries = self.cluster.log_entries().await?;
         let idle = self.meter.rest("idle", Duration::ZERO, self.args.idle_length()).await;
         let entries_per_s = (self.cluster.log_entries().await? - entries) as f64 / idle.seconds;
@@ -65,6 +67,7 @@ impl Run<'_, '_> {
         operation: impl AsyncFn(usize) -> bool,
     ) -> anyhow::Result<(f64, Usage)> {
         let length = self.args.phase_length();
+        self.cluster.wait_between_checksums(length).await?;
         let succeeded = Cell::new(0_u32);
         let started = Cell::new(0);
         let counted = async |_| {
@@ -81,6 +84,7 @@ impl Run<'_, '_> {
         // The previous phase's deferred work and freed memory would otherwise count for the pages.
         sleep(self.args.settling_time()).await;
         let args = self.args;
+        self.cluster.wait_between_checksums(args.phase_length() + args.page_length()).await?;
         let memory_kib = self.meter.memory_kib();
         let count = f64::from(self.args.pages);
         let entries = self.cluster.log_entries().await?;
