@@ -125,6 +125,7 @@ pub(crate) struct TicketWatcher {
     outages: RegionOutages,
     issuer: TokenIssuer,
     monitors: Arc<ShardMonitors>,
+    created: Instant,
 }
 
 impl TicketWatcher {
@@ -138,6 +139,7 @@ impl TicketWatcher {
             outages: RegionOutages::new(shared),
             issuer: TokenIssuer::new(shared),
             monitors: shared.shard_monitors.clone(),
+            created: Instant::now(),
         }
     }
 
@@ -204,6 +206,12 @@ impl TicketWatcher {
             Some((event, watch))
         }));
         Ok((events, next))
+    }
+
+    /// A time up to a second less than `delay` from now. The watches that read in the same second thus do so together,
+    /// and share their wake-ups and their messages to the leader, which cost more than the reads.
+    fn shared_deadline(&self, delay: Duration) -> Instant {
+        self.created + Duration::from_secs((self.created.elapsed() + delay).as_secs())
     }
 
     fn next_election(&self, shard: ShardId) -> BoxFuture<'static, ()> {
@@ -293,7 +301,7 @@ impl TicketWatch {
             let Some(event) = Box::pin(self.event_for(&read)).await else { continue };
             let is_qr_code = matches!(event, Event::Offered(_)) && answer.ticket.method == Method::Qr;
             let repeats = self.accepts_repeats && is_qr_code && answer.reference_ttl_ms > SILENCE_MAX_MS;
-            self.repeats_at = repeats.then(|| Instant::now() + REPEAT_AFTER);
+            self.repeats_at = repeats.then(|| self.watcher.shared_deadline(REPEAT_AFTER));
             // The same state has a second event.
             if answer.ticket.contested && !self.sent_contested {
                 self.is_idle = false;
@@ -309,7 +317,7 @@ impl TicketWatch {
     /// Waits for a reason to read, and returns a state that is at least as new as the previous one.
     async fn next_read(&mut self) -> Result<TicketRead, Failure> {
         loop {
-            let reread_at = Instant::now() + REREAD_INTERVAL;
+            let reread_at = self.watcher.shared_deadline(REREAD_INTERVAL);
             let offer_at = self.repeats_at.or(self.rotates_at);
             let wake = match std::mem::replace(&mut self.is_idle, true) {
                 true => tokio::select! {

@@ -171,6 +171,22 @@ async fn an_unscanned_ticket_costs_no_read_at_the_leader_and_is_repeated_for_a_c
 }
 
 #[tokio::test(start_paused = true)]
+async fn ticket_watches_that_start_in_the_same_second_read_together() {
+    let cluster = Cluster::start().await;
+    let client = cluster.client(&["north"]);
+    let mut stream = Multiplexed::open(&cluster).await;
+    let opened = client.open(&cluster.device(), &Requester::default(), cluster.request()).await.unwrap();
+    stream.watch_ticket(1, &opened, Some(1));
+    tokio::time::sleep(Duration::from_millis(600)).await;
+    stream.watch_ticket(2, &opened, Some(1));
+    assert_eq!(stream.offers_within(28).await, [(1, 0), (2, 0)]);
+    cluster.advance(30_000);
+    // The next wait ends before the second watch is 30 s old.
+    tokio::time::sleep(Duration::from_millis(700)).await;
+    assert_eq!(stream.offers_within(1).await, [(1, 0), (2, 0)]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_replica_that_missed_the_scan_does_not_repeat_the_qr_code() {
     let (cluster, mut phone) = Cluster::with_account("north").await;
     let client = cluster.client(&["north"]);
