@@ -34,11 +34,13 @@
 //! | `admission` | Which calls run under load |
 //! | `deadline`, `request` | The time that a call has left; principals, submissions and parts of replies |
 //! | `log_limiter`, `metrics`, `reflection` | Throttled logging; metric names; gRPC reflection |
+//! | `cache` | The bounded cache that the rows above use |
 
 mod account;
 mod activity;
 mod admin;
 mod admission;
+mod cache;
 mod deadline;
 mod disaster_recovery;
 mod events;

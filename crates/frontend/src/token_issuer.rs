@@ -106,6 +106,7 @@ impl TokenIssuer {
         };
         let unsigned = unsigned_with_account(&claims, Some(session.role), Some(account), &ring.set.issuer, &key);
         let jwt = self.signer.sign(&ring, home, read.shard, unsigned).await?;
+        ring.verified.insert(session.id, &jwt);
         Ok(pb::Token { jwt, renew_after_ms: renew_ms, expires_after_ms: ttl_ms })
     }
 }

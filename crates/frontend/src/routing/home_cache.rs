@@ -1,26 +1,16 @@
 //! Cache of each account's home region. An entry is only a hint: a stale one costs one directory shard lookup.
 
-use foldhash::quality::FixedState;
 use kindred_core::id::{AccountId, RegionIndex};
-use quick_cache::sync::{Cache, DefaultLifecycle};
-use quick_cache::{OptionsBuilder, UnitWeighter};
+
+use crate::cache::{self, Cache};
 
 const ACCOUNTS_MAX: usize = 131_072;
-/// Number of cache partitions. Fixed, like the hasher, so that a simulation evicts the same entries on every machine.
-const SHARDS: usize = 16;
 
-pub(crate) struct HomeCache(Cache<AccountId, RegionIndex, UnitWeighter, FixedState>);
+pub(crate) struct HomeCache(Cache<AccountId, RegionIndex>);
 
 impl Default for HomeCache {
-    #[expect(clippy::expect_used, reason = "the options are constants")]
     fn default() -> Self {
-        let options = OptionsBuilder::new()
-            .shards(SHARDS)
-            .estimated_items_capacity(ACCOUNTS_MAX)
-            .weight_capacity(ACCOUNTS_MAX as u64)
-            .build()
-            .expect("both capacities are set");
-        Self(Cache::with_options(options, UnitWeighter, FixedState::default(), DefaultLifecycle::default()))
+        Self(cache::new(ACCOUNTS_MAX))
     }
 }
 

@@ -5,3 +5,4 @@ pub mod keys;
 pub(crate) mod renewal_windows;
 pub mod signing;
 mod status_lists;
+mod verified;

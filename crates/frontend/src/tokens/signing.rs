@@ -21,12 +21,13 @@ use kindred_wire::status::Failure;
 use kindred_wire::token;
 use kindred_wire::token::signing::{KeySet, Secret, Signer, Vault};
 use kindred_wire::token::status_list::{LIST_SESSIONS, StatusReference};
-use kindred_wire::token::{Claims, TokenError, status_list, verify};
+use kindred_wire::token::{Claims, TokenError, status_list};
 use parking_lot::Mutex;
 
 use super::document::Document;
 use super::keys::key_document;
 use super::status_lists::StatusLists;
+use super::verified::VerifiedTokens;
 
 /// How often the cache is refreshed from the nearest replica.
 const REFRESH_INTERVAL_MS: u64 = 1_000;
@@ -39,9 +40,14 @@ pub(crate) struct KeyRing {
     pub(crate) keys: RegionKeys,
     /// The active token keys that this node can decrypt.
     signers: BTreeMap<RegionIndex, Signer>,
+    pub(crate) verified: VerifiedTokens,
 }
 
 impl KeyRing {
+    fn verify(&self, token: &str) -> Result<Claims, TokenError> {
+        self.verified.verify(token, &self.set)
+    }
+
     /// The secrets of gateways' DPoP nonces, starting with the one that issues them.
     ///
     /// They follow the first region's token keys, so each is known long before and after its use. They are hashes of
@@ -141,11 +147,11 @@ impl TokenSigner {
     /// Verifies a token. Before it reports an unknown key, it rereads the keys linearizably, because this node's cache
     /// may predate the token.
     pub(crate) async fn verify_token(&self, token: &str) -> Result<Result<Claims, TokenError>, Failure> {
-        let read = verify(token, &self.ring().await?.set);
+        let read = self.ring().await?.verify(token);
         if read != Err(TokenError::Key) {
             return Ok(read);
         }
-        Ok(verify(token, &self.latest_ring().await?.set))
+        Ok(self.latest_ring().await?.verify(token))
     }
 
     /// A token's reference to `status_index` in `shard`. `None` if this cluster serves no lists or the index is unset.
@@ -298,6 +304,6 @@ impl TokenSigner {
             Some((key.region, secret.signer()))
         });
         let signers = signers.collect();
-        Ok(KeyRing { set, signers, keys })
+        Ok(KeyRing { set, signers, keys, verified: VerifiedTokens::new() })
     }
 }
