@@ -32,6 +32,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use kindred_core::env::Env;
+use kindred_core::id::SessionId;
 pub use kindred_http::Ending;
 use kindred_wire::net::Net;
 use tokio::net::TcpListener;
@@ -77,6 +78,7 @@ struct State {
     nonces: nonce_cache::NonceCache,
     quotas: quota::Quotas,
     resumptions: cluster::resumptions::Resumptions,
+    sign_out_hints: cluster::sign_out_hints::SignOutHints,
     waiting_room: kindred_admission::WaitingRoom,
     summary: status::cache::SummaryCache,
     counts: health::Counts,
@@ -97,6 +99,7 @@ impl PublicGateway {
             nonces: nonce_cache::NonceCache::default(),
             quotas: quota::Quotas::new(&config.limits, env),
             resumptions: cluster::resumptions::Resumptions::default(),
+            sign_out_hints: cluster::sign_out_hints::SignOutHints::default(),
             waiting_room: kindred_admission::WaitingRoom::new(u64::from_be_bytes(env.random())),
             summary: status::cache::SummaryCache::default(),
             counts: health::Counts::new(&config.name, env),
@@ -143,6 +146,7 @@ impl PublicGateway {
         tokio::select! {
             _ = futures::future::join(serve, health::reporter::run(state, &stop)) => {}
             _ = futures::future::join3(state.cluster.check_health(), state.owners.refresh_keys(), reload) => {}
+            () = state.sign_out_hints.run() => {}
         }
     }
 
@@ -154,10 +158,10 @@ impl PublicGateway {
         }
     }
 
-    /// After the loss of a node, the watches whose token `has_ended` resume before the others. Only the cluster signs a
-    /// device out, so a wrong answer is harmless. A second call has no effect.
-    pub fn set_sign_out_hint(&self, has_ended: impl Fn(&str) -> bool + Send + Sync + 'static) {
-        _ = self.0.resumptions.sign_out_hint.set(Box::new(has_ended));
+    /// After a restart or the loss of a node, the watches whose session `has_ended` start before the others. Only the
+    /// cluster signs a device out, so a wrong answer is harmless. A second call has no effect.
+    pub fn set_sign_out_hint(&self, has_ended: impl Fn(&SessionId) -> bool + Send + Sync + 'static) {
+        _ = self.0.sign_out_hints.source.set(Box::new(has_ended));
     }
 
     /// Replaces the nodes that get new calls. An address that stays keeps its connections.

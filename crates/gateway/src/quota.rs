@@ -28,6 +28,8 @@ const WATCH_RATE_FACTOR: u32 = 10;
 pub(crate) struct Quotas {
     pub(crate) connections: Arc<Concurrency>,
     pub(crate) streams: Arc<Concurrency>,
+    /// Account watches in the pacer's long queue. They do not count as calls, because all devices may be there.
+    pub(crate) queued_watches: Arc<Concurrency>,
     /// By [`Lane`].
     lanes: [CallQuota; 7],
     /// For the lanes that are [`Lane::is_paced`].
@@ -80,6 +82,7 @@ impl Quotas {
         Self {
             connections: Concurrency::new(metrics::CONNECTIONS, limits.connections_max, connections_per_address, 0),
             streams: Concurrency::new(metrics::REQUESTS, limits.streams_max, streams_per_address, per_session),
+            queued_watches: Concurrency::new(metrics::REQUESTS, limits.streams_max, streams_per_address, 0),
             lanes: [half, half, calls, calls, watches, calls, watches].map(lane),
             reconnects: Pacer::new(limits.reconnects_max),
             anonymous_write_rate: AddressRate::new(limits.anonymous_writes_per_minute, &clock),

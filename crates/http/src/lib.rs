@@ -35,10 +35,15 @@ pub fn http2(header_bytes_max: u32, streams_max: u32) -> Http2 {
     settings
 }
 
+/// The size of all names and values.
+pub fn header_bytes(headers: &HeaderMap) -> usize {
+    headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum()
+}
+
 /// Says why `headers` are too large, if they are. hyper's own refusal has no text, so a listener that calls this gives
 /// hyper twice the limit.
 pub fn explain_large_headers(headers: &HeaderMap, bytes_max: usize) -> Option<String> {
-    let bytes: usize = headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
+    let bytes = header_bytes(headers);
     if bytes <= bytes_max {
         return None;
     }

@@ -9,6 +9,7 @@ import type { CallObserver } from '../rpc/gateway.js';
 import { readCall } from './authorization.js';
 import { fromNow, toDescription, toStoredRecovery } from './convert.js';
 import type { Identity } from './identity.js';
+import { watchInTurn } from './queued.js';
 import { settleRotation } from './rotation.js';
 import { applyChange, type SessionSet } from './session-set.js';
 import { applyTombstone } from './sign-out.js';
@@ -87,7 +88,7 @@ class AccountWatch {
       observer.onOpen?.();
     };
     try {
-      for await (const { event } of me.ctx.gateway.watch(call, signal, { ...observer, onOpen })) {
+      for await (const { event } of watchInTurn(me.ctx.gateway, call, signal, { ...observer, onOpen })) {
         if (!(await this.#apply(event))) break;
       }
     } catch (error) {

@@ -258,6 +258,11 @@ impl Gateway {
         self.state.recheck(token)
     }
 
+    /// Whether the gateway has a revocation for the session. `false` does not mean that the session is live.
+    pub fn is_signed_out(&self, session: &SessionId) -> bool {
+        self.state.ended(session).is_some()
+    }
+
     /// Verifies the token locally, then validates its session at a node and records a sign-out. Returns within two
     /// seconds. If no node replies or too many confirmations are in flight, the verdict is [`Verdict::Undetermined`],
     /// and the caller can fall back to [`Self::check`].

@@ -8,6 +8,7 @@ mod hang;
 mod multiplex;
 pub(crate) mod pool;
 pub(crate) mod resumptions;
+pub(crate) mod sign_out_hints;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

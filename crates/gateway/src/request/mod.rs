@@ -3,6 +3,7 @@
 
 pub(crate) mod client;
 pub(crate) mod origin;
+mod paced;
 pub(crate) mod pacer;
 mod rejection;
 
@@ -13,9 +14,11 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::Response;
-use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, ORIGIN, X_CONTENT_TYPE_OPTIONS};
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use http::header::{ACCEPT, CONTENT_TYPE, ORIGIN, X_CONTENT_TYPE_OPTIONS};
 use http::request::Parts;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Version};
+use http::{HeaderName, HeaderValue, Method, Request, Version};
 use http_body::Body as _;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use tokio::time::timeout;
@@ -43,8 +46,6 @@ const EXPOSED_HEADERS: [&str; 6] = [
 ];
 /// The longest that Chromium caches a preflight response.
 const PREFLIGHT_MAX_AGE: Duration = Duration::from_secs(2 * 60 * 60);
-/// A token of this age or less is probably the first of a device that has just linked.
-const NEW_TOKEN_AGE_MAX_S: u64 = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Protocol {
@@ -138,7 +139,7 @@ impl Context {
 
     /// Leaves `parts` to the caller if it rejects the request.
     async fn accept(&self, parts: &mut Parts, body: Body) -> Result<Response, Rejection> {
-        let State { config, quotas, env, dpop, .. } = &*self.state;
+        let State { config, quotas, .. } = &*self.state;
         let client = self.client;
         let method = methods::find(parts.uri.path(), &config.methods);
         let lane = method.map_or(Lane::Other, methods::Method::lane);
@@ -148,6 +149,7 @@ impl Context {
             return Err(Rejection::HeaderSize(why));
         }
         let permit = quota.in_progress.acquire(Some(Holder::address(client))).map_err(Rejection::Concurrency)?;
+        let mut permit = Some(permit);
         let response = match (self.protocol, method) {
             (Some(_), None) => return Err(unknown_method(parts.uri.path(), config)),
             (None, Some(_)) => return Err(wrong_protocol(parts)),
@@ -156,7 +158,7 @@ impl Context {
             }
             (None, None) => {
                 let body = read_body(body, &config.limits).await?;
-                let Ok(response) = self.routes.clone().oneshot(take_request(parts, body)).await;
+                let Ok(response) = self.routes.clone().oneshot(take_request(parts, body).map(Body::from)).await;
                 response
             }
             (Some(protocol), Some(method)) => {
@@ -169,23 +171,10 @@ impl Context {
                 if protocol == Protocol::GrpcWebText {
                     parts.headers.insert(ACCEPT, protocol.content_type());
                 }
-                let may_overtake = is_user_waiting(lane, &parts.headers, env.clock.wall_ms() / 1_000);
-                let call = rpc::Call {
-                    method,
-                    client,
-                    peer: self.peer,
-                    url: self.url.as_ref().map(|url| url.join(method.path)).unwrap_or_default(),
-                    headers: parts.headers.clone(),
-                    closing: self.closing.clone(),
-                    account: OnceLock::new(),
-                    state: self.state.clone(),
-                };
-                let serve = move || call.serve(take_request(parts, body));
-                let refusal = |retry_after| Rejection::Pacing { retry_after, dpop_nonce: dpop.nonce() };
+                let request = take_request(parts, body);
                 match lane.is_paced() {
-                    true => quotas.reconnects.run(may_overtake, serve).await.map_err(refusal)?,
-                    // Every layer around this future would otherwise copy it.
-                    false => Box::pin(serve()).await,
+                    true => Box::pin(self.serve_paced(method, request, &mut permit)).await,
+                    false => self.serve(method, request).await,
                 }
             }
         };
@@ -193,9 +182,24 @@ impl Context {
         let is_stream = method.is_some_and(|method| method.kind == methods::Kind::Watch);
         Ok(if is_stream { response } else { keep_until_sent(response, permit) })
     }
+
+    /// Boxed, because every layer around this future would otherwise copy it.
+    fn serve(&self, method: &'static methods::Method, request: Request<Bytes>) -> BoxFuture<'static, Response> {
+        let call = rpc::Call {
+            method,
+            client: self.client,
+            peer: self.peer,
+            url: self.url.as_ref().map(|url| url.join(method.path)).unwrap_or_default(),
+            headers: request.headers().clone(),
+            closing: self.closing.clone(),
+            account: OnceLock::new(),
+            state: self.state.clone(),
+        };
+        Box::pin(call.serve(request.map(Body::from)))
+    }
 }
 
-fn take_request(parts: &mut Parts, body: Body) -> Request<Body> {
+fn take_request(parts: &mut Parts, body: Bytes) -> Request<Bytes> {
     Request::from_parts(std::mem::replace(parts, Request::new(()).into_parts().0), body)
 }
 
@@ -215,28 +219,14 @@ fn quoted_header(request: &Parts, name: HeaderName) -> String {
     quoted(&request.headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes())).into())
 }
 
-/// Whether a paced call seems to come from a user's action. A returning device only reopens its watch, with the token
-/// that it had. The token is not verified yet, so the pacer limits what this answer grants.
-fn is_user_waiting(lane: Lane, headers: &HeaderMap, now_s: u64) -> bool {
-    let claims = || {
-        let (_, token) = kindred_client::dpop::parse_authorization(headers.get(AUTHORIZATION)?.to_str().ok()?)?;
-        kindred_wire::token::claims(token)
-    };
-    match lane {
-        Lane::Listing => true,
-        Lane::AccountWatch => claims().is_some_and(|claims| claims.issued_s.abs_diff(now_s) <= NEW_TOKEN_AGE_MAX_S),
-        _ => false,
-    }
-}
-
 /// Reads the whole body, so that a slow or oversized one never reaches a node. No allowed method streams its request.
-async fn read_body(body: Body, limits: &Limits) -> Result<Body, Rejection> {
+async fn read_body(body: Body, limits: &Limits) -> Result<Bytes, Rejection> {
     let too_large = Rejection::BodySize(limits.body_bytes_max, body.size_hint().exact());
     if body.size_hint().lower() > limits.body_bytes_max as u64 {
         return Err(too_large);
     }
     match timeout(limits.read_timeout, Limited::new(body, limits.body_bytes_max).collect()).await {
-        Ok(Ok(collected)) => Ok(collected.to_bytes().into()),
+        Ok(Ok(collected)) => Ok(collected.to_bytes()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large),
         _ => Err(Rejection::BodyIncomplete),
     }
@@ -250,40 +240,4 @@ pub fn keep_until_sent(response: Response, guard: impl Send + 'static) -> Respon
             error
         }))
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use kindred_core::id::{AccountId, Digest, SessionId};
-    use kindred_wire::token::signing::Signer;
-    use kindred_wire::token::{self, Audience, Claims};
-
-    use super::*;
-
-    #[test]
-    fn only_listings_and_watches_with_a_new_token_may_overtake() {
-        let claims = Claims {
-            audience: Audience::Edge,
-            client: String::new(),
-            id: [0; 16],
-            account: AccountId::new(b"ann").unwrap(),
-            session: SessionId([1; 16]),
-            region: "eu".to_owned(),
-            set_version: 1,
-            key_generation: 0,
-            issued_s: 1_000,
-            expires_s: 2_000,
-            renew_s: 1_600,
-            holder: Digest([0; 32]),
-            status: None,
-        };
-        let token = token::sign(&claims, "kindred", &Signer::new(&[1; 32]));
-        let headers = |token: &str| HeaderMap::from_iter([(AUTHORIZATION, format!("DPoP {token}").parse().unwrap())]);
-        // The gateway's clock may be behind the node's.
-        let watches =
-            [989, 990, 1_010, 1_011].map(|now_s| is_user_waiting(Lane::AccountWatch, &headers(&token), now_s));
-        assert_eq!(watches, [false, true, true, false]);
-        assert!(!is_user_waiting(Lane::AccountWatch, &headers("unreadable"), 1_000));
-        assert!(is_user_waiting(Lane::Listing, &headers(&token), 1_500));
-    }
 }

@@ -15,6 +15,7 @@ use super::Protocol;
 use crate::health::Refused;
 use crate::metrics;
 use crate::quota::Exceeded;
+use crate::rpc::planned_closing;
 
 /// A text is what the request had, already quoted.
 #[derive(Debug)]
@@ -28,6 +29,8 @@ pub(crate) enum Rejection {
         /// Spares the device the attempt with which it would learn the nonce of a restarted gateway.
         dpop_nonce: Option<String>,
     },
+    /// The connection began to close while the call waited for its turn.
+    Closing,
     /// The nodes have no room for this new pairing yet.
     Credit {
         retry_after: Duration,
@@ -80,6 +83,7 @@ impl Rejection {
                 let failure = dpop_nonce.iter().fold(failure, |failure, nonce| failure.with("dpop_nonce", nonce));
                 ("pacing", StatusCode::SERVICE_UNAVAILABLE, failure.after(wait_ms))
             }
+            Self::Closing => ("pacing", StatusCode::SERVICE_UNAVAILABLE, planned_closing()),
             Self::Credit { retry_after } => {
                 let wait_ms = u64::try_from(retry_after.as_millis()).unwrap_or(u64::MAX);
                 let why = "many devices are linking, and this one is in line; try again later with the same key";
@@ -123,7 +127,7 @@ impl Rejection {
             Self::Origin(seen) => Refused::of_value(GatewayRefusal::Origin, seen),
             Self::Concurrency(exceeded) => exceeded.refused(),
             Self::Rate(_) => Refused::retryable(GatewayRefusal::Rate),
-            Self::Pacing { .. } => return None,
+            Self::Pacing { .. } | Self::Closing => return None,
             Self::Credit { .. } => Refused::retryable(GatewayRefusal::NoCredit),
             Self::Method(seen) => Refused::of_value(GatewayRefusal::Method, seen),
             Self::Prefix(seen) => Refused::of_value(GatewayRefusal::Path, seen),

@@ -154,8 +154,8 @@ impl AccountWatch {
     /// Continues on another connection, so that the loss of a node does not make its devices reconnect.
     async fn resume(&mut self) -> Result<(), Status> {
         let state = self.state.clone();
-        let token = self.caller.token.clone();
-        let resumed = state.resumptions.run(&token, move || timeout(RESUME_TIMEOUT, self.reopen())).await;
+        let signed_out = state.sign_out_hints.ended(self.caller.claims.session);
+        let resumed = state.resumptions.run(signed_out, move || timeout(RESUME_TIMEOUT, self.reopen())).await;
         resumed.unwrap_or_else(|_| Err(Interruption::ConnectionLost.into()))
     }
 

@@ -41,6 +41,7 @@ use self::codec::BytesCodec;
 pub(crate) use self::metadata::client_metadata;
 use self::methods::{Access, DIAGNOSE, GET_SUMMARY, Kind, Method, RENEW_TOKEN, WATCH_TICKET};
 use self::redact::Redact;
+pub(crate) use self::watch::{STREAM_MS_HEADER, planned_closing};
 use crate::State;
 use crate::cluster::{Replies, unavailable};
 use crate::health::{Refused, User, step_of};
@@ -113,13 +114,7 @@ impl Call {
         }
         metrics::counter!(crate::metrics::CALLS, "method" => self.method.name(), "outcome" => outcome).increment(1);
         tracing::debug!(method = self.method.name(), client = %self.client, outcome, "call");
-        let headers = response.headers_mut();
-        headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-        // NGINX would otherwise hold back a stream's events.
-        headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
-        if let Some(Ok(nonce)) = self.state.dpop.nonce().map(HeaderValue::try_from) {
-            headers.insert(kindred_client::dpop::NONCE_HEADER, nonce);
-        }
+        add_reply_headers(response.headers_mut(), &self.state);
         response
     }
 
@@ -163,6 +158,15 @@ impl Call {
             Kind::Watch => self.relay_stream(message, None).await,
             Kind::Read | Kind::Write => self.state.cluster.call(self.method, message, self.metadata()?).await,
         }
+    }
+}
+
+pub(crate) fn add_reply_headers(headers: &mut HeaderMap, state: &State) {
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    // NGINX would otherwise hold back a stream's events.
+    headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
+    if let Some(Ok(nonce)) = state.dpop.nonce().map(HeaderValue::try_from) {
+        headers.insert(kindred_client::dpop::NONCE_HEADER, nonce);
     }
 }
 

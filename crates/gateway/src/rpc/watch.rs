@@ -18,13 +18,13 @@ use crate::request::Rejection;
 
 /// The request header with which a client polls: its stream ends after this many milliseconds. A proxy that holds back
 /// a response until it ends then delivers the events.
-pub(super) const STREAM_MS_HEADER: &str = "kindred-stream-ms";
+pub(crate) const STREAM_MS_HEADER: &str = "kindred-stream-ms";
 const STREAM_MS_MIN: u32 = 1_000;
 
 /// Tells the SDKs that nothing has failed, so they reconnect at once and report no outage.
-fn planned_closing() -> Status {
+pub(crate) fn planned_closing() -> Failure {
     let why = "the gateway is closing this connection; keep the credentials and try again";
-    Failure::new(Reason::ShardUnavailable).with(WHY, why).with("reconnect", "now").into()
+    Failure::new(Reason::ShardUnavailable).with(WHY, why).with("reconnect", "now")
 }
 
 impl Call {
@@ -53,7 +53,7 @@ impl Call {
                     return polled;
                 }
                 replies = None;
-                Poll::Ready(Some(Err(planned_closing())))
+                Poll::Ready(Some(Err(planned_closing().into())))
             });
             replies.boxed()
         }))

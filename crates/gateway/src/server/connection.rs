@@ -85,7 +85,8 @@ impl Server {
     /// confirm, because one sleeping laptop would then delay the start of the next process.
     pub(super) async fn drain(&self) {
         let quotas = &self.state.quotas;
-        let devices = u32::try_from(quotas.connections.total().max(quotas.streams.total())).unwrap_or(u32::MAX);
+        let watches = quotas.streams.total() + quotas.queued_watches.total();
+        let devices = u32::try_from(quotas.connections.total().max(watches)).unwrap_or(u32::MAX);
         let drain_time = (DRAIN_PER_DEVICE * devices).min(self.state.config.limits.drain_time_max);
         self.drain_time.get_or_init(|| drain_time);
         self.draining.cancel();
@@ -230,7 +231,7 @@ impl Server {
 }
 
 /// A random duration below `max`.
-fn jitter(env: &Env, max: Duration) -> Duration {
+pub(crate) fn jitter(env: &Env, max: Duration) -> Duration {
     max * u32::from(u16::from_be_bytes(env.random())) / (1 << u16::BITS)
 }
 

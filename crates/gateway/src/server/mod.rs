@@ -15,6 +15,7 @@ use kindred_wire::accept::{Accept, accept_until};
 use tokio::net::{TcpListener, TcpStream};
 
 use self::connection::Server;
+pub(crate) use self::connection::jitter;
 use crate::quota::Holder;
 use crate::request::client::Peer;
 use crate::{State, metrics};

@@ -14,7 +14,7 @@ use kindred_cli::connect::{ClusterArgs, RELOAD_INTERVAL};
 use kindred_cli::output::Exit;
 use kindred_cli::process::signals::{self, Hangup};
 use kindred_cli::process::{self, open_files};
-use kindred_client::gateway::{Gateway, Mode, Options, Verdict};
+use kindred_client::gateway::{Gateway, Mode, Options};
 use kindred_gateway::{Config, GatewayName, Ownership, PublicGateway};
 use kindred_node::readiness::Answer;
 use kindred_wire::net::{Net, Tcp};
@@ -117,7 +117,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     let options = Options { file: args.state_file, tokens_max: 1, ..Options::default() };
     let sign_outs = Gateway::start_as(Mode::ReplayOnly, &client, &env, options).context("--state-file")?;
     let known = sign_outs.clone();
-    gateway.set_sign_out_hint(move |token| matches!(known.recheck(token), Some(Verdict::SignedOut(_))));
+    gateway.set_sign_out_hint(move |session| known.is_signed_out(session));
     let following = sign_outs.clone();
     tasks.spawn("sign-out log", async move {
         following.ready().await;

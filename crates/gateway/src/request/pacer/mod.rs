@@ -3,11 +3,21 @@
 //! on concurrency alone would use all the CPU that is left, here and on the nodes, and every hop of the user's call
 //! would then queue.
 //!
+//! ```text
+//!   LongWait ──► long queue ──┬─ in turns ─► batch ─► start
+//!   ShortWait ─► short queue ─┘                         ▲
+//!   User, or a device that is unlinked while it waits ──┘
+//! ```
+//!
+//! A refusal costs nearly as much CPU as a start, and an unlink cannot reach a refused device. So a client that offers
+//! to wait stays in the long queue, and only the others are told to come back.
+//!
 //! **Invariant:** neither a slow shard (P5) nor users' calls hold back the next batch for more than twice
 //! [`BATCH_WAIT_MAX`].
 
 mod backlog;
 mod batch_size;
+mod priority;
 #[cfg(test)]
 mod tests;
 
@@ -15,11 +25,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::backlog::{Backlog, RETRY_MIN};
 use self::batch_size::BatchSize;
+pub(super) use self::priority::{Priority, unverified_claims};
 
 /// A slower batch may only be waiting for a distant region.
 const BATCH_WAIT_MAX: Duration = Duration::from_millis(10);
@@ -31,24 +42,28 @@ const USER_MEMORY: Duration = Duration::from_secs(5);
 const USER_LINGER: Duration = Duration::from_millis(1);
 /// A batch that has not filled in this time marks the end of a wave. The next wave starts with small batches.
 const WAVE_GAP: Duration = Duration::from_secs(1);
-/// The most calls that may wait: in all, and as a multiple of the largest batch.
+/// The most calls in the short queue: in all, and as a multiple of the largest batch.
 const WAITING_MAX: usize = 4_096;
 const WAITING_BATCHES: usize = 128;
 /// A call starts or is refused well within the 10 s that the SDKs allow for an attempt.
 const WAIT_MAX: Duration = Duration::from_secs(6);
-/// The most calls that may be in progress ahead of the queue: in all, and as a multiple of the largest batch.
+/// The most calls of each kind in progress ahead of the queues: in all, and as a multiple of the largest batch.
 const OVERTAKING_MAX: usize = 32;
 const OVERTAKING_BATCHES: usize = 4;
 
 pub(crate) struct Pacer {
-    /// The queue of this lock is the queue of the calls.
+    /// The first call of each queue holds its lock and waits for `batch`, so the queues take turns.
+    short_queue: tokio::sync::Mutex<()>,
+    /// The caller limits its length.
+    long_queue: tokio::sync::Mutex<()>,
     batch: tokio::sync::Mutex<Batch>,
     size: Mutex<BatchSize>,
     backlog: Mutex<Backlog>,
     users: Mutex<Users>,
     waiting: Semaphore,
     waiting_max: usize,
-    overtaking: Semaphore,
+    overtaking_users: Arc<Semaphore>,
+    overtaking_sign_outs: Arc<Semaphore>,
 }
 
 struct Batch {
@@ -81,18 +96,31 @@ impl Drop for UserCall<'_> {
     }
 }
 
+/// The right to start one call.
+pub(super) enum Turn {
+    Overtaking {
+        _permit: Option<OwnedSemaphorePermit>,
+    },
+    /// With [`Batch::finished`].
+    InBatch(Arc<Semaphore>),
+}
+
 impl Pacer {
     pub(crate) fn new(batch_size_max: usize) -> Self {
         let batch_size_max = batch_size_max.max(1);
         let waiting_max = WAITING_MAX.min(batch_size_max * WAITING_BATCHES);
+        let overtaking = || Arc::new(Semaphore::new(OVERTAKING_MAX.min(batch_size_max * OVERTAKING_BATCHES)));
         Self {
+            short_queue: tokio::sync::Mutex::default(),
+            long_queue: tokio::sync::Mutex::default(),
             batch: tokio::sync::Mutex::new(Batch::new()),
             size: Mutex::new(BatchSize::new(batch_size_max, Instant::now())),
             backlog: Mutex::new(Backlog::new(Instant::now())),
             users: Mutex::default(),
             waiting: Semaphore::new(waiting_max),
             waiting_max,
-            overtaking: Semaphore::new(OVERTAKING_MAX.min(batch_size_max * OVERTAKING_BATCHES)),
+            overtaking_users: overtaking(),
+            overtaking_sign_outs: overtaking(),
         }
     }
 
@@ -101,35 +129,60 @@ impl Pacer {
         UserCall(self)
     }
 
-    /// Runs the call in its turn. If too many wait, fails with a retry delay and does not start it.
+    /// Waits for a call's turn, or fails with a retry delay. Cancel-safe.
     ///
-    /// A call that `may_overtake` starts at once, unless too many such calls are in progress. Then it queues like any
-    /// other, so a false claim gains little. A user waits for it, so a refusal does not send it behind the backlog.
-    pub(crate) async fn run<B, F: Future<Output = http::Response<B>>>(
+    /// A user's call overtakes at once, and any other when its device is `signed_out`. Only a few such calls may be in
+    /// progress, and the rest stay in their queue, so a false claim gains little.
+    pub(super) async fn turn(
         &self,
-        may_overtake: bool,
-        start: impl FnOnce() -> F,
-    ) -> Result<F::Output, Duration> {
-        if may_overtake && let Ok(_overtaking) = self.overtaking.try_acquire() {
-            return Ok(Box::pin(start()).await);
+        priority: Priority,
+        signed_out: impl Future<Output = ()>,
+    ) -> Result<Turn, Duration> {
+        if priority == Priority::User
+            && let Ok(permit) = self.overtaking_users.clone().try_acquire_owned()
+        {
+            return Ok(Turn::Overtaking { _permit: Some(permit) });
         }
-        let retry_after = || match may_overtake {
-            true => RETRY_MIN,
-            false => self.backlog.lock().refuse(self.queued(), Instant::now()),
+        let overtake = async {
+            signed_out.await;
+            self.overtaking_sign_outs.clone().acquire_owned().await.ok()
         };
-        let place = self.place_in_queue().ok_or_else(retry_after)?;
-        let finished = timeout(WAIT_MAX, self.join_batch()).await.map_err(|_| retry_after())?;
-        drop(place);
+        let finished = tokio::select! {
+            biased;
+            permit = overtake => return Ok(Turn::Overtaking { _permit: permit }),
+            finished = self.wait_for_batch(priority) => finished,
+        };
+        finished.map(Turn::InBatch).ok_or_else(|| match priority {
+            Priority::ShortWait => self.backlog.lock().refuse(self.queued(), Instant::now()),
+            Priority::User | Priority::LongWait(_) => RETRY_MIN,
+        })
+    }
+
+    pub(super) async fn run<B>(&self, turn: Turn, call: impl Future<Output = http::Response<B>>) -> http::Response<B> {
+        let Turn::InBatch(finished) = &turn else { return call.await };
         let started = Instant::now();
         self.backlog.lock().record_start(started);
-        let response = Box::pin(start()).await;
+        let response = call.await;
         // Only a failure has its status in the headers. It may be quick although the nodes are overloaded.
         if !response.headers().contains_key(tonic::Status::GRPC_STATUS) {
             let delay_max = self.delay_max();
             self.size.lock().record(started.elapsed(), delay_max, Instant::now());
         }
         finished.add_permits(1);
-        Ok(response)
+        response
+    }
+
+    /// Returns [`Batch::finished`], or `None` if the queue is full or too slow.
+    async fn wait_for_batch(&self, priority: Priority) -> Option<Arc<Semaphore>> {
+        let (queue, wait_max, _place) = match priority {
+            Priority::LongWait(wait) => (&self.long_queue, wait, None),
+            Priority::User | Priority::ShortWait => (&self.short_queue, WAIT_MAX, Some(self.place_in_queue()?)),
+        };
+        let joined = async {
+            let _first = queue.lock().await;
+            self.join_batch().await
+        };
+        timeout(wait_max, joined).await.ok()
     }
 
     fn queued(&self) -> usize {

@@ -4,7 +4,7 @@
 //! Like release 0.3 of the SDK, a device uses what a reply offers, and makes a call for what is missing. As release 0.2
 //! it ignores the cluster id in a nonce's reply, the token and listing in LINKED and the nonce in a heartbeat, keeps
 //! DPoP nonces only from NONCE_STALE and from replies to calls with a token, and never polls. As release 0.4 it also
-//! follows the `reconnect` hint with which the gateway ends or refuses a watch.
+//! follows the `reconnect` hint with which the gateway ends or refuses a watch, and offers to wait for its turn.
 
 mod pairing;
 mod session;
@@ -13,7 +13,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use http::header::AUTHORIZATION;
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use kindred_client::{Device, dpop};
 use kindred_core::env::Env;
@@ -49,6 +49,7 @@ const ACCOUNT_POLL_MS: u64 = 7_000;
 /// Watches that start in one turn of the event loop.
 const TURNS: usize = 4;
 
+const OFFER_TO_WAIT: &str = "application/grpc-web+proto; wait=25";
 const GET_NONCE: &str = "kindred.session.v1.Nonces/GetNonce";
 /// What a browser sends with every call. The gateway may keep it for as long as a stream is open.
 const HEADERS: [(&str, &str); 6] = [
@@ -307,6 +308,9 @@ impl Client {
         retries: &mut Retries,
     ) -> Result<Replies, Status> {
         let mut headers = self.headers()?;
+        if self.context.sdk >= Sdk::V0_4 && call.method == session::WATCH_ACCOUNT {
+            headers.insert(ACCEPT, HeaderValue::from_static(OFFER_TO_WAIT));
+        }
         let mut proof_nonce = Vec::new();
         for (name, number) in numbers {
             headers.extend(number.map(|number| (HeaderName::from_static(name), HeaderValue::from(number))));
@@ -330,7 +334,11 @@ impl Client {
             }
         }
         let message = (call.message)(proof_nonce);
-        let (headers, replies) = within(limit, self.send(call.method, headers, &message)).await?;
+        let (headers, mut replies) = within(limit, self.send(call.method, headers, &message)).await?;
+        // A queued watch is open only from its first message, which is empty.
+        if headers.get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().ends_with(b"queued")) {
+            within(STREAM_IDLE, replies.next::<()>()).await?;
+        }
         match &call.credential {
             Credential::None => {}
             Credential::Proof { nonce, .. } => {

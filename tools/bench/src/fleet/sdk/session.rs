@@ -22,7 +22,7 @@ use super::{Call, Client, Credential, Failure, NONCE_AGE_MAX, Nonce, Progress};
 use crate::fleet::args::Sdk;
 
 const LIST_SESSIONS: &str = "kindred.session.v1.Session/ListSessions";
-const WATCH_ACCOUNT: &str = "kindred.session.v1.Session/WatchAccount";
+pub(super) const WATCH_ACCOUNT: &str = "kindred.session.v1.Session/WatchAccount";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::fleet) enum State {

@@ -105,6 +105,24 @@ class WatchTest {
     }
 
     @Test
+    fun `a watch offers to wait, and if it is queued, is connected from its first message`() = test {
+        phone.signIn()
+        val type = "application/grpc-web+proto"
+        phone.network = { _, chain ->
+            val response = chain.proceed(chain.request()).newBuilder()
+            val offersToWait = chain.request().header("accept") == "$type; wait=25"
+            if (offersToWait) response.header("content-type", "$type; state=queued")
+            response.build()
+        }
+        val events = watch()
+        events.next<AccountEvent.Reconnecting> { it.cause.reason == Reason.OVERLOADED }
+        phone.link()
+        events.next<AccountEvent.Reconnected>()
+        phone.kindred.signOut()
+        events.next<AccountEvent.SignedOut>()
+    }
+
+    @Test
     fun `a watch outlasts a refusal`() = test {
         val account = phone.signIn().account
         // The phone has no token yet, and a locked account issues none.

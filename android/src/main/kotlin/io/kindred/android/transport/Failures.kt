@@ -52,6 +52,11 @@ internal fun unreachable(url: String, detail: String, cause: IOException? = null
     return KindredException.Unavailable(Reason.UNREACHABLE, advice, cause = cause)
 }
 
+internal fun queued(): KindredException.Unavailable {
+    val advice = "many devices are reconnecting, and this one is in line at the gateway"
+    return KindredException.Unavailable(Reason.OVERLOADED, advice, mapOf("scope" to "gateway"))
+}
+
 /** A proxy's refusal of a request's size, which a retry cannot change. NGINX answers a long header with 400. */
 internal fun tooLarge(url: String, response: Response): KindredException? {
     val status = response.code()

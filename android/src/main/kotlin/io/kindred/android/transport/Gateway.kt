@@ -105,13 +105,16 @@ internal class Gateway(base: HttpUrl, http: OkHttpClient) {
     private fun <Reply : Any> open(call: Call<Reply>, operation: Operation, isPolling: Boolean) = flow {
         val attempt = call.prepare(operation)
         val length = if (isPolling) mapOf("kindred-stream-ms" to "${POLLED_STREAM.inWholeMilliseconds}") else emptyMap()
-        val request = attempt.withHeaders(headers + length)
+        val request = attempt.withHeaders(headers + length + OFFER_TO_WAIT)
         emitAll(grpc.exchange(call, request, idle = streamIdle, responseTimeout = streamIdle))
     }
 
     private companion object {
         val STABLE_STREAM = 5.seconds
         val POLLED_STREAM = 7.seconds
+
+        /** A restarted gateway may queue the watch for this many seconds, which is within [Limits.STREAM_IDLE]. */
+        val OFFER_TO_WAIT = "accept" to "application/grpc-web+proto; wait=25"
 
         /** After this time, endless streams are tried again. */
         val POLLING = 10.minutes

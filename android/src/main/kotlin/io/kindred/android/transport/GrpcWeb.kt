@@ -106,8 +106,14 @@ internal class GrpcWeb(private val url: String, http: OkHttpClient, private val 
         val isGrpc = response.code() == 200 && response.header("content-type").orEmpty().startsWith("application/grpc")
         val body = response.body()?.takeIf { isGrpc }
             ?: throw tooLarge(url, response) ?: fromIntermediary(url, response.code())
-        send(StreamItem.Opened)
-        val trailers = Frames.read(body.source()) { send(StreamItem.Message(call.method.parser.parseFrom(it))) }
+        // A watch that the gateway has queued opens with its first message.
+        var isQueued = "state=queued" in response.header("content-type").orEmpty()
+        send(if (isQueued) StreamItem.Retrying(queued()) else StreamItem.Opened)
+        val trailers = Frames.read(body.source()) {
+            if (isQueued) send(StreamItem.Opened)
+            isQueued = false
+            send(StreamItem.Message(call.method.parser.parseFrom(it)))
+        }
         fromStatus(url, trailers::get)?.let { throw it }
     }
 

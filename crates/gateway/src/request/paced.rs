@@ -1,0 +1,125 @@
+//! Takes a call through the [pacer](super::pacer), and answers it early if it stays in the long queue.
+//!
+//! A client cannot tell a queue from a gateway that hangs. So a queued watch gets its response's headers after a few
+//! seconds, marked as `queued`. Its start is then an empty message, and its refusal is in the trailers.
+
+use std::future::{pending, ready};
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::response::Response;
+use bytes::Bytes;
+use futures::{FutureExt as _, StreamExt as _, stream};
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, HeaderValue, Request};
+use kindred_core::id::SessionId;
+use tokio::time::timeout;
+
+use super::pacer::{Priority, Turn, unverified_claims};
+use super::{Context, Protocol, Rejection};
+use crate::quota::{Holder, Permit};
+use crate::rpc::{add_reply_headers, methods};
+use crate::server::jitter;
+
+/// After a planned closing, the SDKs hide an outage for this long.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
+/// CORS always lets a page read the content type.
+const QUEUED: &str = "application/grpc-web+proto; state=queued";
+const EMPTY_MESSAGE: &[u8] = &[0; 5];
+/// The flag of gRPC-Web's last frame.
+const TRAILERS: u8 = 0x80;
+
+impl Context {
+    /// A call that enters the long queue gives its `permit` up for one of that queue.
+    pub(super) async fn serve_paced(
+        &self,
+        method: &'static methods::Method,
+        request: Request<Bytes>,
+        permit: &mut Option<Permit>,
+    ) -> Response {
+        let state = &self.state;
+        let (session, issued_s) = unverified_claims(request.headers()).map(|it| (it.session, it.issued_s)).unzip();
+        // The gateway's clock may be behind the node's.
+        let token_age_s = issued_s.map(|issued_s| issued_s.abs_diff(state.env.clock.wall_ms() / 1_000));
+        let mut priority = Priority::of(method.lane(), request.headers(), request.body().len(), token_age_s);
+        if let Priority::LongWait(wait) = priority {
+            if self.protocol == Some(Protocol::GrpcWeb)
+                && let Ok(place) = state.quotas.queued_watches.acquire(Some(Holder::address(self.client)))
+            {
+                *permit = None;
+                return self.serve_queued(method, request, session, wait, place).await;
+            }
+            priority = Priority::ShortWait;
+        }
+        let turn = Box::pin(self.clone().wait_for_turn(priority, session)).await;
+        self.serve_in_turn(method, request, turn).await
+    }
+
+    async fn serve_queued(
+        &self,
+        method: &'static methods::Method,
+        request: Request<Bytes>,
+        session: Option<SessionId>,
+        wait: Duration,
+        place: Permit,
+    ) -> Response {
+        // Devices that arrived together must not be answered together.
+        let shortened = |time: Duration| time - jitter(&self.state.env, time / 5);
+        let mut turn = Box::pin(self.clone().wait_for_turn(Priority::LongWait(shortened(wait)), session));
+        if let Ok(turn) = timeout(shortened(SILENCE_MAX), &mut turn).await {
+            return self.serve_in_turn(method, request, turn).await;
+        }
+        let context = self.clone();
+        // Boxed, so that the open watch does not keep its space.
+        let rest = Box::pin(async move {
+            let _place = place;
+            let (head, body) = context.serve_in_turn(method, request, turn.await).await.into_parts();
+            stream::once(ready(Ok(first_frame(&head.headers)))).chain(body.into_data_stream())
+        });
+        let mut response = Response::new(Body::from_stream(rest.flatten_stream()));
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(QUEUED));
+        add_reply_headers(response.headers_mut(), &self.state);
+        response
+    }
+
+    async fn wait_for_turn(self, priority: Priority, session: Option<SessionId>) -> Result<Turn, Rejection> {
+        let state = &self.state;
+        let signed_out = async {
+            match session {
+                Some(session) => state.sign_out_hints.ended(session).await,
+                None => pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            turn = state.quotas.reconnects.turn(priority, signed_out) => {
+                turn.map_err(|retry_after| Rejection::Pacing { retry_after, dpop_nonce: state.dpop.nonce() })
+            }
+            // A short wait ends within the grace that a closing connection gives its calls.
+            () = self.closing.cancelled(), if matches!(priority, Priority::LongWait(_)) => Err(Rejection::Closing),
+        }
+    }
+
+    async fn serve_in_turn(
+        &self,
+        method: &'static methods::Method,
+        request: Request<Bytes>,
+        turn: Result<Turn, Rejection>,
+    ) -> Response {
+        match turn {
+            Ok(turn) => self.state.quotas.reconnects.run(turn, self.serve(method, request)).await,
+            Err(why) => self.reject(&request.into_parts().0, why),
+        }
+    }
+}
+
+/// The frame that takes the place of a response's headers.
+fn first_frame(headers: &HeaderMap) -> Bytes {
+    if !headers.contains_key(tonic::Status::GRPC_STATUS) {
+        return Bytes::from_static(EMPTY_MESSAGE);
+    }
+    let status = headers.iter().filter(|(name, _)| name.as_str().starts_with("grpc-"));
+    let lines: Vec<u8> =
+        status.flat_map(|(name, value)| [name.as_ref(), &b":"[..], value.as_bytes(), b"\r\n"].concat()).collect();
+    [&[TRAILERS][..], &(lines.len() as u32).to_be_bytes(), &lines].concat().into()
+}

@@ -1,0 +1,98 @@
+//! Chooses the queue of a paced call from its headers. Nothing in them is verified yet, so the pacer limits what each
+//! choice grants.
+
+use std::time::Duration;
+
+use http::HeaderMap;
+use http::header::{ACCEPT, AUTHORIZATION};
+use kindred_wire::token::{self, Claims};
+
+use super::WAIT_MAX;
+use crate::quota::Lane;
+use crate::rpc::STREAM_MS_HEADER;
+
+/// A token of this age or less is probably the first of a device that has just linked.
+const NEW_TOKEN_AGE_MAX_S: u64 = 10;
+/// Less than the time between heartbeats, so that any proxy that carries watches also waits this long.
+const LONG_WAIT_MAX: Duration = Duration::from_secs(25);
+/// The size of the headers and the body up to which a waiting call takes about as much memory as an open watch.
+const LONG_WAIT_BYTES_MAX: usize = 8 * 1024;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Priority {
+    /// A user seems to wait for the call. A returning device only reopens its watch, with the token that it had.
+    User,
+    /// The client may give up after ten seconds.
+    ShortWait,
+    /// The client waits this long for its watch to start, so it need not be refused and call again.
+    LongWait(Duration),
+}
+
+impl Priority {
+    pub(crate) fn of(lane: Lane, headers: &HeaderMap, body_bytes: usize, token_age_s: Option<u64>) -> Self {
+        if matches!(lane, Lane::Listing) || token_age_s.is_some_and(|age_s| age_s <= NEW_TOKEN_AGE_MAX_S) {
+            return Self::User;
+        }
+        let is_small = kindred_http::header_bytes(headers) + body_bytes <= LONG_WAIT_BYTES_MAX;
+        // A client that polls would not see the early headers.
+        match offered_wait(headers).filter(|_| !headers.contains_key(STREAM_MS_HEADER)) {
+            Some(wait) if is_small && wait > WAIT_MAX => Self::LongWait(wait.min(LONG_WAIT_MAX)),
+            _ => Self::ShortWait,
+        }
+    }
+}
+
+pub(crate) fn unverified_claims(headers: &HeaderMap) -> Option<Claims> {
+    token::claims(kindred_client::dpop::parse_authorization(headers.get(AUTHORIZATION)?.to_str().ok()?)?.1)
+}
+
+/// Reads `Accept: application/grpc-web+proto; wait=25`. A header of its own would cost a browser another preflight
+/// request, and would fail at a proxy whose CORS allow list lacks it.
+fn offered_wait(headers: &HeaderMap) -> Option<Duration> {
+    let mut parameters = headers.get(ACCEPT)?.to_str().ok()?.split([';', ',']);
+    parameters.find_map(|parameter| parameter.trim().strip_prefix("wait="))?.parse().ok().map(Duration::from_secs)
+}
+
+#[cfg(test)]
+mod tests {
+    use kindred_test_support::fuzz;
+
+    use super::Priority::{LongWait, ShortWait, User};
+    use super::*;
+
+    const OFFER: &str = "application/grpc-web+proto; wait=20";
+
+    fn accepting(value: &str) -> HeaderMap {
+        HeaderMap::from_iter(value.parse().map(|value| (ACCEPT, value)))
+    }
+
+    #[test]
+    fn users_go_first_and_only_a_small_watch_that_offers_to_wait_does_so() {
+        for (lane, accept, body_bytes, token_age_s, priority) in [
+            (Lane::Listing, OFFER, 0, Some(500), User),
+            (Lane::AccountWatch, OFFER, 0, Some(10), User),
+            (Lane::AccountWatch, OFFER, 0, Some(11), LongWait(Duration::from_secs(20))),
+            (Lane::AccountWatch, OFFER, LONG_WAIT_BYTES_MAX, Some(11), ShortWait),
+            (Lane::AccountWatch, "*/*;wait=3600, text/plain", 0, Some(11), LongWait(LONG_WAIT_MAX)),
+            (Lane::AccountWatch, "*/*; wait=1", 0, Some(11), ShortWait),
+            (Lane::AccountWatch, "*/*", 0, None, ShortWait),
+        ] {
+            assert_eq!(Priority::of(lane, &accepting(accept), body_bytes, token_age_s), priority, "{accept}");
+        }
+    }
+
+    #[test]
+    fn a_client_that_polls_waits_briefly() {
+        let mut headers = accepting(OFFER);
+        headers.insert(STREAM_MS_HEADER, 7_000.into());
+        assert_eq!(Priority::of(Lane::AccountWatch, &headers, 0, None), ShortWait);
+    }
+
+    #[test]
+    fn no_offer_exceeds_the_limit_or_goes_first() {
+        fuzz::run_text(1, &[OFFER, "*/*; wait=18446744073709551615"], 1_000, |accept| {
+            let priority = Priority::of(Lane::AccountWatch, &accepting(accept), 0, None);
+            assert!(priority == ShortWait || matches!(priority, LongWait(wait) if wait <= LONG_WAIT_MAX));
+        });
+    }
+}
