@@ -92,7 +92,7 @@ mod tests {
         let is_woken =
             async |byte: &u8| timeout(CHECK_INTERVAL * 3 / 2, hints.ended(SessionId([*byte; 16]))).await.is_ok();
         let (woken, _) =
-            tokio::join!(join_all(sessions.iter().map(|it| is_woken(it))), timeout(2 * CHECK_INTERVAL, hints.run()));
+            tokio::join!(join_all(sessions.iter().map(is_woken)), timeout(2 * CHECK_INTERVAL, hints.run()));
         assert_eq!(woken, [true, false, false].repeat(CHECKS_PER_TURN));
         assert!(hints.waiting.lock().is_empty());
     }
