@@ -214,6 +214,13 @@ impl Verifier {
         self.verify_for(if self.nonces.is_some() { Purpose::Stream } else { Purpose::Request }, request)
     }
 
+    /// Whether [`Self::verify_for_stream`] would ask for a new nonce. This checks no signature, so a server can ask it
+    /// before it lets a request wait.
+    pub fn stream_needs_nonce(&self, request: &Request<'_>) -> bool {
+        let Some(Ok((_, claims))) = request.proofs.first().map(|proof| proof::parse(proof)) else { return false };
+        self.check_claims(Purpose::Stream, request, &claims).is_err_and(|error| error.needs_nonce())
+    }
+
     fn verify_for(&self, purpose: Purpose, request: &Request<'_>) -> Result<Proof, Error> {
         let (signature, claims) = match request.proofs[..] {
             [] => return Err(Error::Missing),

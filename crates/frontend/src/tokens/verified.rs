@@ -10,7 +10,7 @@ use kindred_wire::token::{self, Claims, TokenError};
 
 use crate::cache::{self, Cache};
 
-/// An entry takes about 80 bytes.
+/// An entry takes about 110 bytes, with the cache's record of evicted keys.
 const SESSIONS_MAX: usize = 524_288;
 
 pub(crate) struct VerifiedTokens(Cache<SessionId, Digest>);

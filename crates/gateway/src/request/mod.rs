@@ -28,6 +28,7 @@ use tower_http::cors::{AllowHeaders, AllowOrigin, CorsLayer};
 
 use self::client::Peer;
 use self::origin::PublicUrl;
+pub(crate) use self::paced::is_trailers;
 pub(crate) use self::rejection::Rejection;
 use crate::auth::quoted;
 use crate::health::{User, step_of};
@@ -183,13 +184,17 @@ impl Context {
         Ok(if is_stream { response } else { keep_until_sent(response, permit) })
     }
 
+    fn url_of(&self, method: &methods::Method) -> String {
+        self.url.as_ref().map(|url| url.join(method.path)).unwrap_or_default()
+    }
+
     /// Boxed, because every layer around this future would otherwise copy it.
     fn serve(&self, method: &'static methods::Method, request: Request<Bytes>) -> BoxFuture<'static, Response> {
         let call = rpc::Call {
             method,
             client: self.client,
             peer: self.peer,
-            url: self.url.as_ref().map(|url| url.join(method.path)).unwrap_or_default(),
+            url: self.url_of(method),
             headers: request.headers().clone(),
             closing: self.closing.clone(),
             account: OnceLock::new(),

@@ -9,11 +9,13 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
-use futures::{FutureExt as _, StreamExt as _, stream};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Request};
+use kindred_client::dpop::{self, Scheme};
 use kindred_core::id::SessionId;
 use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::pacer::{Priority, Turn, unverified_claims};
 use super::{Context, Protocol, Rejection};
@@ -22,7 +24,7 @@ use crate::rpc::{add_reply_headers, methods};
 use crate::server::jitter;
 
 /// After a planned closing, the SDKs hide an outage for this long.
-const SILENCE_MAX: Duration = Duration::from_secs(5);
+const SILENCE_MIN: Duration = Duration::from_secs(5);
 /// CORS always lets a page read the content type.
 const QUEUED: &str = "application/grpc-web+proto; state=queued";
 const EMPTY_MESSAGE: &[u8] = &[0; 5];
@@ -41,8 +43,12 @@ impl Context {
         let (session, issued_s) = unverified_claims(request.headers()).map(|it| (it.session, it.issued_s)).unzip();
         // The gateway's clock may be behind the node's.
         let token_age_s = issued_s.map(|issued_s| issued_s.abs_diff(state.env.clock.wall_ms() / 1_000));
-        let mut priority = Priority::of(method.lane(), request.headers(), request.body().len(), token_age_s);
+        let mut priority = Priority::of(method.lane(), &request, token_age_s);
         if let Priority::LongWait(wait) = priority {
+            // The device would otherwise wait twice. Its refusal costs no signature check and no call to a node.
+            if self.needs_nonce(method, request.headers()) {
+                return self.serve(method, request).await;
+            }
             if self.protocol == Some(Protocol::GrpcWeb)
                 && let Ok(place) = state.quotas.queued_watches.acquire(Some(Holder::address(self.client)))
             {
@@ -55,6 +61,12 @@ impl Context {
         self.serve_in_turn(method, request, turn).await
     }
 
+    fn needs_nonce(&self, method: &methods::Method, headers: &HeaderMap) -> bool {
+        let url = self.url_of(method);
+        let request = dpop::Request::from_headers("POST", &url, headers);
+        request.is_some_and(|it| matches!(it.scheme, Scheme::Dpop) && self.state.dpop.stream_needs_nonce(&it))
+    }
+
     async fn serve_queued(
         &self,
         method: &'static methods::Method,
@@ -64,19 +76,20 @@ impl Context {
         place: Permit,
     ) -> Response {
         // Devices that arrived together must not be answered together.
-        let shortened = |time: Duration| time - jitter(&self.state.env, time / 5);
-        let mut turn = Box::pin(self.clone().wait_for_turn(Priority::LongWait(shortened(wait)), session));
-        if let Ok(turn) = timeout(shortened(SILENCE_MAX), &mut turn).await {
-            return self.serve_in_turn(method, request, turn).await;
+        let spread = |time: Duration| jitter(&self.state.env, time / 5);
+        let mut turn = Box::pin(self.clone().wait_for_turn(Priority::LongWait(wait - spread(wait)), session));
+        if let Ok(turn) = timeout(SILENCE_MIN + spread(SILENCE_MIN), &mut turn).await {
+            return self.serve_after_queue(method, request, turn).await;
         }
         let context = self.clone();
-        // Boxed, so that the open watch does not keep its space.
-        let rest = Box::pin(async move {
+        // hyper stops polling the body of a client that does not read, and the calls behind this one would then wait.
+        let rest = AbortOnDropHandle::new(tokio::spawn(Box::pin(async move {
             let _place = place;
-            let (head, body) = context.serve_in_turn(method, request, turn.await).await.into_parts();
+            let (head, body) = context.serve_after_queue(method, request, turn.await).await.into_parts();
             stream::once(ready(Ok(first_frame(&head.headers)))).chain(body.into_data_stream())
-        });
-        let mut response = Response::new(Body::from_stream(rest.flatten_stream()));
+        })));
+        let frames = rest.into_stream().map_err(axum::Error::new).try_flatten();
+        let mut response = Response::new(Body::from_stream(frames));
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(QUEUED));
         add_reply_headers(response.headers_mut(), &self.state);
         response
@@ -100,6 +113,21 @@ impl Context {
         }
     }
 
+    /// From its turn, a queued watch counts as a call again.
+    async fn serve_after_queue(
+        &self,
+        method: &'static methods::Method,
+        request: Request<Bytes>,
+        turn: Result<Turn, Rejection>,
+    ) -> Response {
+        let calls = &self.state.quotas.calls(method.lane()).in_progress;
+        let (_permit, turn) = match calls.acquire(Some(Holder::address(self.client))) {
+            Ok(permit) => (Some(permit), turn),
+            Err(exceeded) => (None, turn.and(Err(Rejection::Concurrency(exceeded)))),
+        };
+        self.serve_in_turn(method, request, turn).await
+    }
+
     async fn serve_in_turn(
         &self,
         method: &'static methods::Method,
@@ -111,6 +139,11 @@ impl Context {
             Err(why) => self.reject(&request.into_parts().0, why),
         }
     }
+}
+
+/// Whether a frame of a gRPC-Web body ends it, as the refusal of a queued watch does.
+pub(crate) fn is_trailers(frame: &Bytes) -> bool {
+    frame.first() == Some(&TRAILERS)
 }
 
 /// The frame that takes the place of a response's headers.

@@ -147,12 +147,7 @@ impl Server {
         let is_accepted =
             response.status().is_success() && !response.headers().contains_key(tonic::Status::GRPC_STATUS);
         if is_accepted && matches!(lane, Some(Lane::AccountWatch)) && !response.body().is_end_stream() {
-            response.map(|events| {
-                Body::new(events.map_frame(move |event| {
-                    in_progress.record_event();
-                    event
-                }))
-            })
+            response.map(|events| record_events(events, in_progress))
         } else {
             keep_until_sent(response, in_progress)
         }
@@ -235,6 +230,16 @@ pub(crate) fn jitter(env: &Env, max: Duration) -> Duration {
     max * u32::from(u16::from_be_bytes(env.random())) / (1 << u16::BITS)
 }
 
+/// Anyone can get the refusal of a queued watch, so it is no event.
+fn record_events(watch: Body, in_progress: RequestInProgress) -> Body {
+    Body::new(watch.map_frame(move |frame| {
+        if !frame.data_ref().is_some_and(request::is_trailers) {
+            in_progress.record_event();
+        }
+        frame
+    }))
+}
+
 /// `is_http2` says whether the TLS handshake has chosen HTTP/2.
 fn connection(io: Box<TrackedStream>, handler: Handler, is_http2: bool) -> Connection {
     let mut http2 = kindred_http::http2(2 * HEADER_BYTES_MAX, STREAMS_PER_CONNECTION_MAX);
@@ -259,12 +264,13 @@ fn never_index(headers: &mut HeaderMap, env: &Env) {
 
 #[cfg(test)]
 mod tests {
-
     use futures::future::join_all;
     use kindred_wire::net::Tcp;
 
     use super::*;
     use crate::{Config, Ownership, PublicGateway};
+
+    const TIMEOUTS: Timeouts = Timeouts { first_request: LEASE, idle: LEASE, headers: LEASE, write: LEASE };
 
     /// A server that never calls its node.
     fn server() -> Arc<Server> {
@@ -282,7 +288,7 @@ mod tests {
             let supervision = Supervision {
                 draining: server.draining.child_token(),
                 closing: CancellationToken::new(),
-                activity: Activity::new(Timeouts { first_request: LEASE, idle: LEASE, headers: LEASE, write: LEASE }),
+                activity: Activity::new(TIMEOUTS),
                 peer: Peer { is_trusted: is_proxy, ..Peer::new([192, 0, 2, 1].into(), &[]) },
             };
             let watch = supervision.activity.begin_request(true);
@@ -314,6 +320,15 @@ mod tests {
     async fn only_a_watch_that_keeps_sending_makes_a_connection_last_for_hours() {
         check_closings(&server(), false, u32::MAX, 8 * LEASE..=12 * LEASE).await;
         check_closings(&server(), false, 30, LEASE * 2 / 3..=LEASE).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_refusal_in_the_trailers_extends_no_lease() {
+        for (flag, is_event) in [(0, true), (0x80, false)] {
+            let activity = Activity::new(TIMEOUTS);
+            record_events(vec![flag, 0, 0, 0, 0].into(), activity.begin_request(true)).collect().await.unwrap();
+            assert_eq!(activity.has_event_within(LEASE), is_event);
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The pace has a lower bound, because a device learns of its unlink only once it is back.
+/// The pace has a lower bound, so that devices return even while users keep the machine busy.
 const SIZE_MIN: usize = 8;
 /// The base latency is measured anew after this time, because the way to the nodes may have changed.
 const BASE_AGE_MAX: Duration = Duration::from_secs(60);

@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
-use http::HeaderMap;
+use bytes::Bytes;
 use http::header::{ACCEPT, AUTHORIZATION};
+use http::{HeaderMap, Request};
 use kindred_wire::token::{self, Claims};
 
 use super::WAIT_MAX;
@@ -15,8 +16,10 @@ use crate::rpc::STREAM_MS_HEADER;
 const NEW_TOKEN_AGE_MAX_S: u64 = 10;
 /// Less than the time between heartbeats, so that any proxy that carries watches also waits this long.
 const LONG_WAIT_MAX: Duration = Duration::from_secs(25);
-/// The size of the headers and the body up to which a waiting call takes about as much memory as an open watch.
-const LONG_WAIT_BYTES_MAX: usize = 8 * 1024;
+/// The size of a request up to which it takes about as much memory as an open watch.
+const LONG_WAIT_BYTES_MAX: usize = 12 * 1024;
+/// The memory of a header beside its name and value.
+const HEADER_OVERHEAD_BYTES: usize = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Priority {
@@ -29,11 +32,13 @@ pub(crate) enum Priority {
 }
 
 impl Priority {
-    pub(crate) fn of(lane: Lane, headers: &HeaderMap, body_bytes: usize, token_age_s: Option<u64>) -> Self {
+    pub(crate) fn of(lane: Lane, request: &Request<Bytes>, token_age_s: Option<u64>) -> Self {
         if matches!(lane, Lane::Listing) || token_age_s.is_some_and(|age_s| age_s <= NEW_TOKEN_AGE_MAX_S) {
             return Self::User;
         }
-        let is_small = kindred_http::header_bytes(headers) + body_bytes <= LONG_WAIT_BYTES_MAX;
+        let headers = request.headers();
+        let header_bytes = kindred_http::header_bytes(headers) + headers.len() * HEADER_OVERHEAD_BYTES;
+        let is_small = request.uri().to_string().len() + header_bytes + request.body().len() <= LONG_WAIT_BYTES_MAX;
         // A client that polls would not see the early headers.
         match offered_wait(headers).filter(|_| !headers.contains_key(STREAM_MS_HEADER)) {
             Some(wait) if is_small && wait > WAIT_MAX => Self::LongWait(wait.min(LONG_WAIT_MAX)),
@@ -62,36 +67,44 @@ mod tests {
 
     const OFFER: &str = "application/grpc-web+proto; wait=20";
 
-    fn accepting(value: &str) -> HeaderMap {
-        HeaderMap::from_iter(value.parse().map(|value| (ACCEPT, value)))
+    fn accepting(value: &str) -> Request<Bytes> {
+        let mut request = Request::default();
+        request.headers_mut().extend(value.parse::<http::HeaderValue>().map(|value| (ACCEPT, value)));
+        request
     }
 
     #[test]
-    fn users_go_first_and_only_a_small_watch_that_offers_to_wait_does_so() {
-        for (lane, accept, body_bytes, token_age_s, priority) in [
-            (Lane::Listing, OFFER, 0, Some(500), User),
-            (Lane::AccountWatch, OFFER, 0, Some(10), User),
-            (Lane::AccountWatch, OFFER, 0, Some(11), LongWait(Duration::from_secs(20))),
-            (Lane::AccountWatch, OFFER, LONG_WAIT_BYTES_MAX, Some(11), ShortWait),
-            (Lane::AccountWatch, "*/*;wait=3600, text/plain", 0, Some(11), LongWait(LONG_WAIT_MAX)),
-            (Lane::AccountWatch, "*/*; wait=1", 0, Some(11), ShortWait),
-            (Lane::AccountWatch, "*/*", 0, None, ShortWait),
+    fn users_go_first_and_only_a_watch_that_offers_to_wait_does_so() {
+        for (lane, accept, token_age_s, priority) in [
+            (Lane::Listing, OFFER, Some(500), User),
+            (Lane::AccountWatch, OFFER, Some(10), User),
+            (Lane::AccountWatch, OFFER, Some(11), LongWait(Duration::from_secs(20))),
+            (Lane::AccountWatch, "*/*;wait=3600, text/plain", Some(11), LongWait(LONG_WAIT_MAX)),
+            (Lane::AccountWatch, "*/*; wait=1", Some(11), ShortWait),
+            (Lane::AccountWatch, "*/*", None, ShortWait),
         ] {
-            assert_eq!(Priority::of(lane, &accepting(accept), body_bytes, token_age_s), priority, "{accept}");
+            assert_eq!(Priority::of(lane, &accepting(accept), token_age_s), priority, "{accept}");
         }
     }
 
     #[test]
-    fn a_client_that_polls_waits_briefly() {
-        let mut headers = accepting(OFFER);
-        headers.insert(STREAM_MS_HEADER, 7_000.into());
-        assert_eq!(Priority::of(Lane::AccountWatch, &headers, 0, None), ShortWait);
+    fn a_large_request_or_a_client_that_polls_waits_briefly() {
+        let large = "a".repeat(LONG_WAIT_BYTES_MAX);
+        let [mut body, mut query, mut headers, mut polling] = [OFFER; 4].map(accepting);
+        *query.uri_mut() = format!("/?{large}").parse().unwrap();
+        *body.body_mut() = large.into();
+        for number in 0..200 {
+            headers.headers_mut().append("a", number.into());
+        }
+        polling.headers_mut().insert(STREAM_MS_HEADER, 7_000.into());
+        let priorities = [body, query, headers, polling].map(|it| Priority::of(Lane::AccountWatch, &it, None));
+        assert_eq!(priorities, [ShortWait; 4]);
     }
 
     #[test]
     fn no_offer_exceeds_the_limit_or_goes_first() {
         fuzz::run_text(1, &[OFFER, "*/*; wait=18446744073709551615"], 1_000, |accept| {
-            let priority = Priority::of(Lane::AccountWatch, &accepting(accept), 0, None);
+            let priority = Priority::of(Lane::AccountWatch, &accepting(accept), None);
             assert!(priority == ShortWait || matches!(priority, LongWait(wait) if wait <= LONG_WAIT_MAX));
         });
     }

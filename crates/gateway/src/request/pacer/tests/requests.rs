@@ -1,9 +1,9 @@
-//! Whole requests at a gateway whose batches stand still. They lack a DPoP proof, so one that starts is answered with
-//! PROOF_INVALID, and no node is called.
+//! Whole requests at a gateway whose batches stand still. A request without a DPoP proof is answered with PROOF_INVALID
+//! when it starts, so no node is called.
 
 use axum::body::Body;
 use http_body_util::BodyExt as _;
-use kindred_core::id::{AccountId, Digest, SessionId};
+use kindred_core::id::{AccountId, ClusterId, Digest, SessionId};
 use kindred_wire::net::Tcp;
 use kindred_wire::reason::Reason;
 use kindred_wire::status::metadata;
@@ -12,6 +12,7 @@ use kindred_wire::token::{self, Audience, Claims};
 use tokio_util::sync::CancellationToken;
 
 use super::*;
+use crate::quota::Lane;
 use crate::request::client::Peer;
 use crate::request::respond;
 use crate::{Config, Ownership, PublicGateway};
@@ -58,29 +59,76 @@ async fn final_status(response: Response<Body>) -> tonic::Status {
     .unwrap()
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_queued_watch_leaves_for_its_unlink_its_closing_or_its_deadline() {
-    let env = kindred_client::env::real();
+fn gateway() -> PublicGateway {
     let mut config = Config::new(Ownership::OpenRegistration);
     config.limits.requests_max = 1;
     config.limits.streams_max = 3;
-    let gateway = PublicGateway::new(config, Arc::new(Tcp), &["127.0.0.1:0".to_owned()], &env).unwrap();
+    PublicGateway::new(config, Arc::new(Tcp), &["127.0.0.1:0".to_owned()], &kindred_client::env::real()).unwrap()
+}
+
+async fn send(gateway: &PublicGateway, request: http::Request<Body>, closing: CancellationToken) -> Response<Body> {
+    respond(gateway.0.clone(), axum::Router::new(), request, Peer::new([192, 0, 2, 1].into(), &[]), closing).await
+}
+
+async fn final_reason(gateway: &PublicGateway, request: http::Request<Body>) -> Option<Reason> {
+    Reason::of(&final_status(send(gateway, request, CancellationToken::new()).await).await)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_does_not_read_holds_back_no_other() {
+    let gateway = gateway();
+    let stopped = gateway.0.quotas.reconnects.batch.lock().await;
+    let _unread = send(&gateway, watch_request(LIVE, 0), CancellationToken::new()).await;
+    drop(stopped);
+    assert_eq!(final_reason(&gateway, watch_request(LIVE, 0)).await, Some(Reason::ProofInvalid));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_device_with_the_nonce_of_an_earlier_process_gets_a_new_one_without_a_turn() {
+    let [earlier, gateway] = [gateway(), gateway()];
+    let _stopped = gateway.0.quotas.reconnects.batch.lock().await;
+    for (issuer, reason) in [(&earlier, Reason::NonceStale), (&gateway, Reason::Overloaded)] {
+        let mut request = watch_request(LIVE, 0);
+        let url = format!("http://a.example{}", request.uri());
+        let token = request.headers()["authorization"].to_str().unwrap().strip_prefix("DPoP ").unwrap();
+        let device = kindred_client::Device::new(&[1; 32], ClusterId([0; 16]));
+        let proof = device.sign_dpop(&gateway.0.env, "POST", &url, token, issuer.0.dpop.nonce().as_deref());
+        request.headers_mut().insert("dpop", proof.parse().unwrap());
+        request.headers_mut().insert("host", "a.example".parse().unwrap());
+        assert_eq!(final_reason(&gateway, request).await, Some(reason));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_queued_watch_counts_as_a_call_from_its_turn() {
+    let gateway = gateway();
+    let quotas = &gateway.0.quotas;
+    let stopped = quotas.reconnects.batch.lock().await;
+    let queued = send(&gateway, watch_request(LIVE, 0), CancellationToken::new()).await;
+    let _other_call = quotas.calls(Lane::AccountWatch).in_progress.acquire(None).unwrap();
+    drop(stopped);
+    assert_eq!(Reason::of(&final_status(queued).await), Some(Reason::Overloaded));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_queued_watch_leaves_for_its_unlink_its_closing_or_its_deadline() {
+    let gateway = gateway();
     let state = &gateway.0;
     let began = Instant::now();
     gateway.set_sign_out_hint(move |session| *session == UNLINKED && began.elapsed() >= 8_000 * MS);
     let _stopped = state.quotas.reconnects.batch.lock().await;
     let [open, closing] = [(); 2].map(|()| CancellationToken::new());
     let call = async |session, issued_s, closing: &CancellationToken| {
-        let peer = Peer::new([192, 0, 2, 1].into(), &[]);
-        let request = watch_request(session, issued_s);
-        let response = respond(state.clone(), axum::Router::new(), request, peer, closing.clone()).await;
+        let response = send(&gateway, watch_request(session, issued_s), closing.clone()).await;
         assert!(began.elapsed() <= WAIT_MAX, "a client would take the silence for a hang");
+        let is_queued = !response.headers().contains_key("grpc-status");
+        assert!(!is_queued || began.elapsed() >= 5_000 * MS, "a client would report an outage within its grace");
         let status = final_status(response).await;
         let answer = metadata(&status).remove("reconnect").unwrap_or(Reason::of(&status).unwrap().name().to_owned());
         (answer, began.elapsed().as_secs())
     };
     // The node's clock may be ahead.
-    let just_linked = call(LIVE, env.clock.wall_ms() / 1_000 + 10, &open).await;
+    let just_linked = call(LIVE, state.env.clock.wall_ms() / 1_000 + 10, &open).await;
     assert_eq!(just_linked, ("PROOF_INVALID".to_owned(), 0));
 
     let (unlinked, closed, late, surplus, ..) = tokio::join!(
