@@ -43,7 +43,8 @@ const LEASE: Duration = Duration::from_secs(60 * 60);
 /// Several heartbeats. hyper takes no event while the client's flow-control window is closed.
 const EVENT_AGE_MAX: Duration = Duration::from_secs(120);
 /// A draining gateway spreads its closings over this much time per device, so that the other replicas keep up.
-const DRAIN_PER_DEVICE: Duration = Duration::from_micros(500);
+/// A device's handshake and new watch take about 2 ms of CPU, and they must fit beside the ordinary load.
+const DRAIN_PER_DEVICE: Duration = Duration::from_millis(5);
 /// Time for the last responses to leave before the process exits.
 const FLUSH_TIME: Duration = Duration::from_secs(1);
 /// Time that requests in progress get once the connection is closing.
@@ -333,7 +334,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn draining_spreads_the_closings_by_the_number_of_devices() {
-        for (devices, seconds) in [(0, 0), (10_000, 5), (60_000, 10)] {
+        for (devices, seconds) in [(0, 0), (1_000, 5), (60_000, 10)] {
             let server = server();
             let _streams: Vec<_> = (0..devices).map(|_| server.state.quotas.streams.acquire(None).unwrap()).collect();
             let closings =

@@ -156,7 +156,7 @@ struct LimitFlags {
     #[arg(long, value_name = "DURATION", env = "KINDRED_GATEWAY_MAX_CONNECTION_AGE", default_value = "12h",
           value_parser = seconds_in::<u64>(1..=86_400))]
     max_connection_age: u64,
-    /// The longest time over which a stopping gateway sends its devices to other replicas, 2,000 per second.
+    /// The longest time over which a stopping gateway sends its devices to other replicas, 200 per second.
     ///
     /// Use 0s if there is no other replica. The process may need 10 s more to exit.
     #[arg(long, value_name = "DURATION", env = "KINDRED_GATEWAY_MAX_DRAIN_TIME", default_value = "10s",
