@@ -23,7 +23,7 @@ use crate::quota::{Holder, Permit};
 use crate::rpc::{add_reply_headers, methods};
 use crate::server::jitter;
 
-/// After a planned closing, the SDKs hide an outage for this long.
+/// The least time before a queued watch gets its headers. After a planned closing, the SDKs hide an outage this long.
 const SILENCE_MIN: Duration = Duration::from_secs(5);
 /// CORS always lets a page read the content type.
 const QUEUED: &str = "application/grpc-web+proto; state=queued";
@@ -45,7 +45,7 @@ impl Context {
         let token_age_s = issued_s.map(|issued_s| issued_s.abs_diff(state.env.clock.wall_ms() / 1_000));
         let mut priority = Priority::of(method.lane(), &request, token_age_s);
         if let Priority::LongWait(wait) = priority {
-            // The device would otherwise wait twice. Its refusal costs no signature check and no call to a node.
+            // A stale nonce is refused now, or the device would wait twice. That needs no signature check and no node.
             if self.needs_nonce(method, request.headers()) {
                 return self.serve(method, request).await;
             }

@@ -231,7 +231,8 @@ pub(crate) fn jitter(env: &Env, max: Duration) -> Duration {
     max * u32::from(u16::from_be_bytes(env.random())) / (1 << u16::BITS)
 }
 
-/// Anyone can get the refusal of a queued watch, so it is no event.
+/// Records a watch's events, which extend its connection's lease. Trailers do not count, because anyone can get the
+/// refusal of a queued watch.
 fn record_events(watch: Body, in_progress: RequestInProgress) -> Body {
     Body::new(watch.map_frame(move |frame| {
         if !frame.data_ref().is_some_and(request::is_trailers) {
