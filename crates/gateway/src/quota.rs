@@ -127,7 +127,14 @@ pub(crate) struct Concurrency {
 #[derive(Default)]
 struct Counts {
     total: usize,
-    by_holder: BTreeMap<Holder, usize>,
+    by_holder: BTreeMap<Holder, Holding>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Holding {
+    permits: usize,
+    /// How often a session has been refused a permit. It may wrap.
+    refusals: u32,
 }
 
 /// Which limit was reached.
@@ -145,7 +152,12 @@ impl Exceeded {
 }
 
 /// Counts against the limits until it is dropped.
-pub(crate) struct Permit(Arc<Concurrency>, Option<Holder>);
+pub(crate) struct Permit {
+    limit: Arc<Concurrency>,
+    holder: Option<Holder>,
+    /// The holder's, when it got this permit.
+    refusals: u32,
+}
 
 impl Concurrency {
     fn new(gauge: &'static str, total_max: usize, per_address_max: usize, per_session_max: usize) -> Arc<Self> {
@@ -163,29 +175,39 @@ impl Concurrency {
         if counts.total >= self.total_max {
             return Err(Exceeded::Total);
         }
-        if let Some(holder) = holder {
-            let held = counts.by_holder.get(&holder).copied().unwrap_or(0);
-            match holder {
-                Holder::Address(_) if held >= self.per_address_max => return Err(Exceeded::Address),
-                Holder::Session(_) if held >= self.per_session_max => return Err(Exceeded::Session),
-                _ => counts.by_holder.insert(holder, held + 1),
-            };
+        let held = holder.and_then(|holder| counts.by_holder.get(&holder).copied()).unwrap_or_default();
+        match holder {
+            Some(Holder::Address(_)) if held.permits >= self.per_address_max => return Err(Exceeded::Address),
+            Some(session @ Holder::Session(_)) if held.permits >= self.per_session_max => {
+                counts.by_holder.entry(session).and_modify(|held| held.refusals = held.refusals.wrapping_add(1));
+                return Err(Exceeded::Session);
+            }
+            Some(holder) => _ = counts.by_holder.insert(holder, Holding { permits: held.permits + 1, ..held }),
+            None => {}
         }
         counts.total += 1;
         self.gauge.increment(1);
-        Ok(Permit(self.clone(), holder))
+        Ok(Permit { limit: self.clone(), holder, refusals: held.refusals })
+    }
+}
+
+impl Permit {
+    /// Whether its session has been refused a further permit since it got this one.
+    pub(crate) fn is_contested(&self) -> bool {
+        let Some(session @ Holder::Session(_)) = self.holder else { return false };
+        self.limit.counts.lock().by_holder.get(&session).is_some_and(|held| held.refusals != self.refusals)
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let mut counts = self.0.counts.lock();
+        let mut counts = self.limit.counts.lock();
         counts.total -= 1;
-        self.0.gauge.decrement(1);
-        if let Some(holder) = self.1
-            && let Some(held @ 2..) = counts.by_holder.remove(&holder)
+        self.limit.gauge.decrement(1);
+        if let Some(holder) = self.holder
+            && let Some(held @ Holding { permits: 2.., .. }) = counts.by_holder.remove(&holder)
         {
-            counts.by_holder.insert(holder, held - 1);
+            counts.by_holder.insert(holder, Holding { permits: held.permits - 1, ..held });
         }
     }
 }

@@ -60,10 +60,14 @@ async fn short_token(cluster: &Cluster, device: &LinkedDevice) -> String {
 }
 
 async fn open_watch(gateway: &str, device: &LinkedDevice, token: &str) -> Streaming<WatchAccountReply> {
+    try_watch(gateway, device, token).await.unwrap()
+}
+
+async fn try_watch(gateway: &str, device: &LinkedDevice, token: &str) -> Result<Streaming<WatchAccountReply>, Status> {
     let account = raw(device.account.as_bytes());
     let mut request = Request::new(WatchAccountRequest { account, from_set_version: 1, ..Default::default() });
     request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().unwrap());
-    SessionClient::new(calls(Arc::new(Tcp), gateway).unwrap()).watch_account(request).await.unwrap().into_inner()
+    Ok(SessionClient::new(calls(Arc::new(Tcp), gateway).unwrap()).watch_account(request).await?.into_inner())
 }
 
 /// Advances the clock, and returns the error that takes the place of the watch's next heartbeat, if one does.
@@ -124,6 +128,32 @@ async fn final_error<T>(mut watch: Streaming<T>) -> Status {
             Ok(event) => assert!(event.is_some(), "the watch ended without an error"),
             Err(error) => return error,
         }
+    }
+}
+
+#[tokio::test]
+async fn watches_that_a_proxy_has_kept_open_make_room_for_their_device() {
+    let (cluster, mut phone) = Cluster::with_account("north").await;
+    let (laptop, _) = cluster.link("north", &mut phone).await;
+    let gateway = start_gateway(&cluster, cluster.net.clone()).await;
+    let mut sibling = open_watch(&gateway, &phone, &short_token(&cluster, &phone).await).await;
+    let token = short_token(&cluster, &laptop).await;
+    let mut abandoned = Vec::new();
+    for _ in 0..WATCHES {
+        abandoned.push(open_watch(&gateway, &laptop, &token).await);
+    }
+    let refusal = try_watch(&gateway, &laptop, &token).await.unwrap_err();
+    assert_eq!(Reason::of(&refusal), Some(Reason::RateLimited), "{refusal}");
+
+    heartbeat_after(&cluster, HEARTBEAT_MS, &mut sibling).await.unwrap();
+    for watch in abandoned {
+        let error = final_error(watch).await;
+        assert_eq!(kindred_wire::status::metadata(&error)["reconnect"], "now", "{error}");
+    }
+    let mut watch = open_watch(&gateway, &laptop, &token).await;
+    for _ in 0..2 {
+        heartbeat_after(&cluster, HEARTBEAT_MS, &mut watch).await.unwrap();
+        heartbeat_after(&cluster, 0, &mut sibling).await.unwrap();
     }
 }
 

@@ -20,6 +20,8 @@ use crate::request::Rejection;
 /// a response until it ends then delivers the events.
 pub(crate) const STREAM_MS_HEADER: &str = "kindred-stream-ms";
 const STREAM_MS_MIN: u32 = 1_000;
+/// A younger stream makes no room for another, so that too many live clients of one session do not take turns rapidly.
+const YIELDING_AGE_MS_MIN: u64 = 20_000;
 
 /// Tells the SDKs that nothing has failed, so they reconnect at once and report no outage.
 pub(crate) fn planned_closing() -> Failure {
@@ -38,18 +40,23 @@ impl Call {
 
     /// Runs `open` if `holder` may have another stream. That stream ends with a retryable error when the client's
     /// connection is about to close.
+    ///
+    /// It also ends after its next event once its session has been refused another stream. Some proxies keep a stream
+    /// open after its client has left, and only a client that is still there opens a new one.
     pub(super) async fn open_stream(&self, holder: Holder, open: impl Future<Output = CallResult>) -> CallResult {
         let permit = self.state.quotas.streams.acquire(Some(holder));
         let permit = permit.map_err(|exceeded| Rejection::Concurrency(exceeded).into_status())?;
         let response: Response<Replies> = Box::pin(open).await?;
         let mut closing = Box::pin(self.closing.clone().cancelled_owned());
+        let clock = self.state.env.clock.clone();
+        let yields_from_ms = clock.monotonic_ms() + YIELDING_AGE_MS_MIN;
+        let must_yield = move || clock.monotonic_ms() >= yields_from_ms && permit.is_contested();
         Ok(response.map(|replies| {
             let mut replies = Some(self.limited(replies));
             let replies = stream::poll_fn(move |cx| -> Poll<Option<Result<_, Status>>> {
-                let _kept = &permit;
                 let Some(open) = &mut replies else { return Poll::Ready(None) };
                 let polled = open.poll_next_unpin(cx);
-                if polled.is_ready() || closing.as_mut().poll(cx).is_pending() {
+                if polled.is_ready() || (closing.as_mut().poll(cx).is_pending() && !must_yield()) {
                     return polled;
                 }
                 replies = None;
