@@ -5,7 +5,7 @@
 
 /// An overload begins when the delay exceeds this, plus the time in which [`OVERLOAD_CALLS`] arrive. The second term
 /// tells a crowd from a few calls that are slow for another reason, and from a burst that is already over.
-const OVERLOAD_DELAY: f64 = 0.2;
+const OVERLOAD_DELAY: f64 = 0.05;
 const OVERLOAD_CALLS: f64 = 64.0;
 /// It must do so in this many windows, because the calls that have waited for an election all end at once.
 const OVERLOAD_WINDOWS: u32 = 3;
@@ -26,6 +26,9 @@ const ESTIMATE_FACTOR_MIN: f64 = 0.6;
 /// The time constant of the estimate, if codes are scanned at once.
 const ESTIMATE_TIME: f64 = 0.5;
 const ESTIMATE_MIN: f64 = 2.0;
+/// The estimate starts at this share of the rate of tickets. A ticket is the cheapest part of a pairing, so when a
+/// storm starts, a node opens several times as many as it can link.
+const ESTIMATE_INITIAL_SHARE: f64 = 0.5;
 const ESTIMATE_INITIAL_MIN: f64 = 16.0;
 const ESTIMATE_MAX: f64 = 1e6;
 const SCAN_LAG_MAX: f64 = 20.0;
@@ -150,7 +153,8 @@ impl Controller {
             if delay.max(self.recent_delay) <= OVERLOAD_DELAY || length > CALM_TIME {
                 *congestion = Congestion::default();
             } else if congestion.add(measured, window.arrivals, length) {
-                self.mode = Mode::Limited { estimate: self.ticket_rate.max(ESTIMATE_INITIAL_MIN), calm_time: 0.0 };
+                let estimate = (ESTIMATE_INITIAL_SHARE * self.ticket_rate).max(ESTIMATE_INITIAL_MIN);
+                self.mode = Mode::Limited { estimate, calm_time: 0.0 };
             }
         }
         let Mode::Limited { estimate, calm_time } = &mut self.mode else { return None };

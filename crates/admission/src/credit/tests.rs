@@ -148,6 +148,21 @@ async fn a_storm_completes_pairings_at_capacity_with_short_queues() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_start_of_a_storm_is_limited_while_the_queues_are_short() {
+    let issuer = CreditIssuer::default();
+    let claim = WaitingRoom::new(1).claim();
+    for _ in 0..6 {
+        for _ in 0..200 {
+            issuer.observe_claim(claim);
+            issuer.observe_ticket(Duration::ZERO);
+            issuer.observe_delay(Delay::Thread, seconds(0.15));
+        }
+        sleep(Duration::from_millis(100)).await;
+    }
+    assert!(matches!(issuer.credit(), Credit::PerSecond(rate) if rate.get() < 500), "{}", issuer.credit());
+}
+
+#[tokio::test(start_paused = true)]
 async fn nothing_is_refused_without_overload() {
     let world = World::new();
     let calm = [Crowd { load: 0.2, ..STORM }];
