@@ -155,7 +155,7 @@ impl Exceeded {
 pub(crate) struct Permit {
     limit: Arc<Concurrency>,
     holder: Option<Holder>,
-    /// The holder's, when it got this permit.
+    /// The value of [`Holding::refusals`] when this permit was granted.
     refusals: u32,
 }
 

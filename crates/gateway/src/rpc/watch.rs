@@ -20,7 +20,8 @@ use crate::request::Rejection;
 /// a response until it ends then delivers the events.
 pub(crate) const STREAM_MS_HEADER: &str = "kindred-stream-ms";
 const STREAM_MS_MIN: u32 = 1_000;
-/// A younger stream makes no room for another, so that too many live clients of one session do not take turns rapidly.
+/// Only a stream of this age ends to make room for another. If a session has more live clients than its limit, they
+/// would otherwise displace each other all the time.
 const YIELDING_AGE_MS_MIN: u64 = 20_000;
 
 /// Tells the SDKs that nothing has failed, so they reconnect at once and report no outage.
