@@ -148,7 +148,9 @@ async fn watches_that_a_proxy_has_kept_open_make_room_for_their_device() {
     heartbeat_after(&cluster, HEARTBEAT_MS, &mut sibling).await.unwrap();
     for watch in abandoned {
         let error = final_error(watch).await;
-        assert_eq!(kindred_wire::status::metadata(&error)["reconnect"], "now", "{error}");
+        let metadata = kindred_wire::status::metadata(&error);
+        assert_eq!(metadata["reconnect"], "now", "{error}");
+        assert!(metadata["why"].contains("too many watches"), "{error}");
     }
     let mut watch = open_watch(&gateway, &laptop, &token).await;
     for _ in 0..2 {

@@ -24,9 +24,12 @@ const STREAM_MS_MIN: u32 = 1_000;
 /// would otherwise displace each other all the time.
 const YIELDING_AGE_MS_MIN: u64 = 20_000;
 
-/// Tells the SDKs that nothing has failed, so they reconnect at once and report no outage.
 pub(crate) fn planned_closing() -> Failure {
-    let why = "the gateway is closing this connection; keep the credentials and try again";
+    planned_end("the gateway is closing this connection; keep the credentials and try again")
+}
+
+/// Tells the SDKs that nothing has failed, so they reconnect at once and report no outage.
+fn planned_end(why: &str) -> Failure {
     Failure::new(Reason::ShardUnavailable).with(WHY, why).with("reconnect", "now")
 }
 
@@ -57,11 +60,17 @@ impl Call {
             let replies = stream::poll_fn(move |cx| -> Poll<Option<Result<_, Status>>> {
                 let Some(open) = &mut replies else { return Poll::Ready(None) };
                 let polled = open.poll_next_unpin(cx);
-                if polled.is_ready() || (closing.as_mut().poll(cx).is_pending() && !must_yield()) {
+                let end = if polled.is_ready() {
                     return polled;
-                }
+                } else if closing.as_mut().poll(cx).is_ready() {
+                    planned_closing()
+                } else if must_yield() {
+                    planned_end("this session has too many watches open; keep the credentials and watch again")
+                } else {
+                    return Poll::Pending;
+                };
                 replies = None;
-                Poll::Ready(Some(Err(planned_closing().into())))
+                Poll::Ready(Some(Err(end.into())))
             });
             replies.boxed()
         }))
