@@ -1,6 +1,8 @@
 """Adding and removing replicas, and a shard that loses its quorum."""
 
 import json
+from pathlib import Path
+from typing import Any
 
 from harness.context import Allow, Context
 from harness.deployment import Deployment
@@ -91,6 +93,20 @@ def decommission(context: Context) -> None:
     kindred.sh(f"ctl shard move {ACCOUNT_SHARD} --auto")
 
 
+def failed_local_validations(history: Path) -> list[dict[str, Any]]:
+    """Those without a verdict, unless a replica answered that had not yet applied the session's link."""
+    events = [json.loads(line) for line in history.read_text().splitlines()]
+    calls = {it["id"]: it for it in events if it["kind"] == "call" and it.get("level") == "local"}
+    links = [it for it in events if it.get("op") in ("register", "approve", "watch_linked") and "session" in it]
+    linked_at = {it["session"]: it["set_version"] for it in links if "set_version" in it}
+
+    def lacks_link(reply: dict[str, Any]) -> bool:
+        version = linked_at.get(calls[reply["id"]]["session"], 0)
+        return "log_index" in reply and bool(reply.get("set_version", 0) < version)
+
+    return [it for it in events if it.get("verdict") == "UNDETERMINED" and it["id"] in calls and not lacks_link(it)]
+
+
 def shard_without_quorum(context: Context) -> None:
     """One shard without a quorum does not empty the Service, and scaling down is refused meanwhile"""
     kindred = context.chart()
@@ -112,7 +128,9 @@ def shard_without_quorum(context: Context) -> None:
         kindred.await_healthy(5)
     counts = {it["op"]: it for it in load.outcome["rounds"][0]["operations"]}
     require(counts["validate"]["undetermined"] > 0, "no linearizable validation was answered with UNDETERMINED")
-    require(counts["validate, local"]["undetermined"] == 0, f"local validation failed: {counts['validate, local']}")
+    (history,) = context.directory.glob("load-*.jsonl")
+    failed = failed_local_validations(history)
+    require(not failed, f"local validation failed: {failed[:3]}")
     kindred.sh(f"ctl shard move {DIRECTORY_SHARD} --auto && ctl shard move {ACCOUNT_SHARD} --auto")
     kindred.follow("scale-down")
     kindred.await_healthy(3)
