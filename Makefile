@@ -54,6 +54,9 @@ NPM_PACKAGES := sdk/node_modules/.package-lock.json web/node_modules/.package-lo
 	examples/login/node_modules/.package-lock.json site/node_modules/.package-lock.json
 # The releases with which every later commit stays compatible, as VERSION=COMMIT.
 RELEASES := 0.1.0=f484e6e 0.2.0=4275f00d 0.3.0=6d76876b
+# The load that the public gateway of each release since 0.2.0 must carry in front of today's nodes.
+MIXED_FLEET := --systems kindred --rounds 1 --only renewal,unlink,restart,gateway-storm --devices 100 --pages 20 \
+	--stored-accounts 500 --seconds 3 --renewals 20 --pairings 10 --unlinks 10 --factor 2 --backlog-seconds 120
 SLOW_SUITES := $(shell awk '/^[a-z]/ { print $$1 }' tests/slow-suites.txt)
 # These do not depend on real time, so they run beside the others at a low priority.
 COMPUTING_SUITES := sim-smoke test-deploy test-site check-%
@@ -334,6 +337,7 @@ upgrade-test: programs ## upgrade a cluster from each of RELEASES under load, ro
 		scripts/check-protos verify "$${release%=*}" "$$(dirname "$$previous")/source"; \
 		"$(KINDRED)" chaos upgrade --from "$$previous" --seed "$(SEED)" \
 			--history "histories/upgrade-from-$${release%=*}.jsonl"; \
+		[[ $$release = 0.1.0=* ]] || "$(KINDRED)" bench fleet --gateway "$$previous" $(MIXED_FLEET); \
 	done
 
 kubernetes-test: programs ## run the Kubernetes guides on a real local cluster, under load; needs root (KUBERNETES=--help)

@@ -12,6 +12,8 @@ use anyhow::{Context as _, ensure};
 use kindred_wire::net::{Net, channel};
 pub use rustix::process::Signal;
 use rustix::process::{Pid, kill_process};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
@@ -169,6 +171,17 @@ pub fn command(program: &Path, namespace: Option<&str>) -> Command {
         command.env_remove(name);
     }
     command
+}
+
+/// Returns the response of a process to `GET /metrics` at its operations address.
+pub async fn get_metrics(address: &str) -> anyhow::Result<String> {
+    let mut stream = TcpStream::connect(address).await?;
+    let mut response = String::new();
+    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
+    stream.read_to_string(&mut response).await?;
+    let status = response.lines().next().unwrap_or_default();
+    ensure!(status.split(' ').nth(1) == Some("200"), "the response is `{status}`");
+    Ok(response)
 }
 
 /// Finds unused loopback ports. Successive calls return different ports, also in different threads.

@@ -125,6 +125,7 @@ fn fleet(flags: &str) -> Value {
 #[test]
 fn fleet_bench_reports_every_phase() {
     let figures = fleet("");
+    assert_eq!(figures["false_failovers"], 0.0, "{figures}");
     // At this size, the differences between two measurements are noise.
     for cost in ["device_cpu_us_per_s", "device_memory_kib", "renewal_cpu_us", "pairing_cpu_us", "page_cpu_us_per_s"] {
         assert!(figures[cost].is_f64(), "{cost}: {figures}");
@@ -158,6 +159,7 @@ fn fleet_bench_reports_the_steady_cost_faults_and_a_storm() {
     }
     if has_two_processors {
         assert_eq!(figures["gateway_storm_served_share"], 1.0, "{figures}");
+        assert_eq!(figures["gateway_storm_false_failovers"], 0.0, "{figures}");
         assert!(figures["gateway_storm_unlink_ratio"].as_f64() > Some(0.0), "{figures}");
     }
 }

@@ -21,15 +21,8 @@ pub(crate) struct Args {
     /// Systems to measure, comma separated [default: all].
     #[arg(long, value_enum, value_delimiter = ',')]
     systems: Vec<System>,
-    /// An earlier `kindred` binary, measured as one more system in the same rounds.
-    #[arg(long, value_name = "PATH", value_parser = server_path)]
-    pub(super) baseline: Option<PathBuf>,
-    /// The release of the TypeScript SDK whose calls the devices make to the build under test [default: its own].
-    #[arg(long, value_enum, value_name = "RELEASE")]
-    sdk: Option<Sdk>,
-    /// The same for the baseline.
-    #[arg(long, value_enum, value_name = "RELEASE")]
-    baseline_sdk: Option<Sdk>,
+    #[command(flatten)]
+    pub(super) releases: Releases,
     /// How many times to measure each system. The systems take turns.
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u32).range(1..=100))]
     pub(super) rounds: u32,
@@ -73,6 +66,23 @@ pub(crate) struct Args {
     /// Output format.
     #[arg(long, value_enum, default_value_t)]
     pub(super) output: Output,
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Releases {
+    /// An earlier `kindred` binary, measured as one more system in the same rounds.
+    #[arg(long, value_name = "PATH", value_parser = server_path)]
+    pub(super) baseline: Option<PathBuf>,
+    /// An earlier `kindred` binary that runs the gateway of the build under test, as during an upgrade.
+    #[arg(long, value_name = "PATH", value_parser = server_path)]
+    pub(super) gateway: Option<PathBuf>,
+    /// The release of the TypeScript SDK whose calls the devices make to the build under test [default: that of its
+    /// gateway].
+    #[arg(long, value_enum, value_name = "RELEASE")]
+    sdk: Option<Sdk>,
+    /// The same for the baseline.
+    #[arg(long, value_enum, value_name = "RELEASE")]
+    baseline_sdk: Option<Sdk>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -205,18 +215,20 @@ impl System {
 /// A Kindred binary, and how it is driven.
 pub(super) struct Build {
     pub(super) local: ClusterArgs,
+    pub(super) gateway: PathBuf,
     pub(super) sdk: Sdk,
 }
 
 impl Args {
     pub(super) fn build(&self, system: System) -> anyhow::Result<Build> {
-        let (server, sdk) = match system {
-            System::Baseline => (&self.baseline, self.baseline_sdk),
-            _ => (&self.local.server, self.sdk),
+        let (server, gateway, sdk) = match system {
+            System::Baseline => (&self.releases.baseline, None, self.releases.baseline_sdk),
+            _ => (&self.local.server, self.releases.gateway.clone(), self.releases.sdk),
         };
         let local = ClusterArgs { server: server.clone(), ..self.local.clone() };
-        let binary = local.binary()?;
-        Ok(Build { local, sdk: sdk.unwrap_or_else(|| Sdk::of_build(&page::version(&binary))) })
+        let gateway = gateway.map_or_else(|| local.binary(), Ok)?;
+        let sdk = sdk.unwrap_or_else(|| Sdk::of_build(&page::version(&gateway)));
+        Ok(Build { local, gateway, sdk })
     }
 
     /// Whether a phase needs the connected devices.
@@ -238,14 +250,14 @@ impl Args {
 
     /// The selected systems that take part in one of the phases.
     pub(super) fn systems(&self) -> anyhow::Result<Vec<System>> {
-        if self.systems.contains(&System::Baseline) && self.baseline.is_none() {
+        if self.systems.contains(&System::Baseline) && self.releases.baseline.is_none() {
             return Err(Exit::usage("--systems names the baseline; give its binary with --baseline PATH"));
         }
         let mut systems = System::value_variants().to_vec();
         systems.retain(|system| self.systems.is_empty() || self.systems.contains(system));
         systems.retain(|system| match system {
             System::Kindred => true,
-            System::Baseline => self.baseline.is_some(),
+            System::Baseline => self.releases.baseline.is_some(),
             System::Etcd | System::Redis => self.has_any(&[Phase::Idle, Phase::Unlink]),
         });
         if systems.is_empty() {

@@ -12,10 +12,10 @@ use kindred_cli::process::open_files;
 use kindred_core::id::hex;
 use tokio::net::TcpStream;
 
-use super::args::Args;
+use super::args::{Args, Build};
 use super::transport::Endpoint;
 use crate::compare::peers::process::{Server, poll_until};
-use crate::harness::{ClusterArgs, Harness};
+use crate::harness::Harness;
 
 /// The address of the load balancer, if devices share connections. No device has it.
 pub(super) const LOAD_BALANCER: Ipv4Addr = Ipv4Addr::LOCALHOST;
@@ -34,15 +34,17 @@ const DRAIN_TIME: &str = "120s";
 pub(super) struct Gateway {
     pub(super) server: Server,
     pub(super) endpoint: Rc<Endpoint>,
+    operations: SocketAddr,
     /// The default of `--max-connection-age`, if the build has that flag.
     connection_age_max: Option<Duration>,
 }
 
 impl Gateway {
-    pub(super) async fn start(args: &Args, local: &ClusterArgs, harness: &Harness<'_>) -> anyhow::Result<Self> {
+    pub(super) async fn start(args: &Args, build: &Build, harness: &Harness<'_>) -> anyhow::Result<Self> {
         let cluster = &harness.cluster;
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_ports(1)?[0]));
-        let help = launcher::command(&local.binary()?, None).args(["gateway", "--help"]).output();
+        let ports = free_ports(2)?;
+        let [address, operations] = [ports[0], ports[1]].map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
+        let help = launcher::command(&build.gateway, None).args(["gateway", "--help"]).output();
         let help = String::from_utf8(help.context("run `kindred gateway --help`")?.stdout)?;
         let connection_age_max = default_duration(&help, "--max-connection-age")?;
         let nonce_key = cluster.root.join("dpop-nonce-key");
@@ -54,12 +56,13 @@ impl Gateway {
             "--open-registration".to_owned(),
             "--require-dpop".to_owned(),
             format!("--listen={address}"),
+            format!("--listen-operations={operations}"),
             format!("--address={}", cluster.gateways().join(",")),
             cluster.tls.as_ref().map_or("--plaintext".to_owned(), |dir| format!("--tls={}", dir.display())),
             format!("--trusted-proxy={LOAD_BALANCER}"),
             format!("--max-connections={}", connections_max(args)),
             format!("--max-requests={}", requests_max(args)),
-            format!("--log={}", local.log),
+            format!("--log={}", build.local.log),
         ];
         for (flag, value) in [("--dpop-nonce-key", &*nonce_key.to_string_lossy()), ("--max-drain-time", DRAIN_TIME)] {
             flags.extend(help.contains(flag).then(|| format!("{flag}={value}")));
@@ -73,8 +76,8 @@ impl Gateway {
             flags.push(format!("--public-key={}", key.display()));
             Endpoint::tls(address, &certificate, &key)?
         };
-        let server = Server::start("the gateway", &local.binary()?, flags, cluster.root.join("gateway.log"), None)?;
-        let mut gateway = Self { server, endpoint: Rc::new(endpoint), connection_age_max };
+        let server = Server::start("the gateway", &build.gateway, flags, cluster.root.join("gateway.log"), None)?;
+        let mut gateway = Self { server, endpoint: Rc::new(endpoint), operations, connection_age_max };
         gateway.wait_listening().await?;
         Ok(gateway)
     }
@@ -89,6 +92,14 @@ impl Gateway {
         self.connection_age_max.is_some()
     }
 
+    /// How many connections the current process has closed because a node seemed to hang. Releases up to 0.3 close
+    /// none, and have no such metric.
+    pub(super) async fn hung_connections(&self) -> anyhow::Result<f64> {
+        let text = launcher::get_metrics(&self.operations.to_string()).await.context("read the gateway's metrics")?;
+        let value = text.lines().find_map(|line| line.strip_prefix("kindred_gateway_hung_connections_total "));
+        Ok(value.map_or(Ok(0.0), str::parse)?)
+    }
+
     /// Kills the process, starts it again, and returns when it listens.
     pub(super) async fn restart(&mut self) -> anyhow::Result<()> {
         self.server.kill();
@@ -99,6 +110,7 @@ impl Gateway {
     /// Sends new connections to `next`. Returns the previous process, which keeps its connections.
     pub(super) fn replace(&mut self, next: Self) -> Server {
         self.endpoint.address.set(next.endpoint.address.get());
+        self.operations = next.operations;
         std::mem::replace(&mut self.server, next.server)
     }
 

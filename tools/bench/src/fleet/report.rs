@@ -78,6 +78,7 @@ figures! {
     HangDeliveryP50: "hang_delivery_p50_ms", "hung node: unlink until the device knows, p50 ms";
     HangDeliveryMax: "hang_delivery_max_ms", "hung node: unlink until the device knows, longest ms";
     Elections: "elections", "elections and leadership transfers, all rounds";
+    FalseFailovers: "false_failovers", "false failovers of the gateway, all rounds";
     GatewayCapacity: "gateway_storm_capacity_per_s", "gateway storm: capacity, pairings per s";
     GatewayCapacityCores: "gateway_storm_capacity_cores", "gateway storm: cores at capacity";
     GatewayOffered: "gateway_storm_offered_ratio", "gateway storm: new users ÷ capacity";
@@ -96,6 +97,7 @@ figures! {
     GatewayStartDelay: "gateway_storm_start_delay_p99_ms", "gateway storm: load generator's delay, p99 ms";
     GatewaySaturated: "gateway_storm_saturated_rounds", "gateway storm: rounds with a saturated generator";
     GatewayElections: "gateway_storm_elections", "gateway storm: elections, all rounds";
+    GatewayFalseFailovers: "gateway_storm_false_failovers", "gateway storm: false failovers, all rounds";
     SaturationOneShard: "saturation_one_shard_per_s", "saturation: pairings per s, one shard";
     SaturationAllShards: "saturation_all_shards_per_s", "saturation: pairings per s, all shards";
     SaturationRatio: "saturation_ratio", "saturation: all shards ÷ one";
@@ -114,10 +116,12 @@ figures! {
 }
 
 /// These are added up, because a median would hide what happened in one round.
-const TOTALS: [Figure; 6] = [
+const TOTALS: [Figure; 8] = [
     Figure::Elections,
+    Figure::FalseFailovers,
     Figure::GatewaySaturated,
     Figure::GatewayElections,
+    Figure::GatewayFalseFailovers,
     Figure::StormSaturatedRounds,
     Figure::StormFailedValidations,
     Figure::StormElections,
@@ -207,8 +211,9 @@ pub(super) struct Report {
 impl Report {
     pub(super) fn new(args: &Args, env: &Env) -> anyhow::Result<Self> {
         let mut facts = page::machine_facts(&args.local.binary()?, env);
-        facts.extend(args.baseline.as_deref().map(|baseline| ("Baseline", page::version(baseline))));
+        facts.extend(args.releases.baseline.as_deref().map(|baseline| ("Baseline", page::version(baseline))));
         if args.has_gateway() {
+            facts.extend(args.releases.gateway.as_deref().map(|gateway| ("Kindred's gateway", page::version(gateway))));
             let devices = thousands(args.devices.into());
             let pages = thousands(args.pages.into());
             let tls = if args.public_plaintext { "without" } else { "with" };
@@ -219,7 +224,7 @@ impl Report {
                 format!("{devices} devices, {devices_per_connection} per HTTP/2 connection, {tls} TLS"),
             ));
             facts.push(("SDK", args.build(System::Kindred)?.sdk.name().to_owned()));
-            if args.baseline.is_some() {
+            if args.releases.baseline.is_some() {
                 facts.push(("Baseline's SDK", args.build(System::Baseline)?.sdk.name().to_owned()));
             }
             facts.push(("other stored accounts", thousands(args.scale.stored_accounts)));

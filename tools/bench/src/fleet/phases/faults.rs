@@ -39,7 +39,7 @@ impl Run<'_, '_> {
     }
 
     pub(super) async fn drain(&mut self) -> anyhow::Result<()> {
-        let second = Gateway::start(self.args, &self.build.local, &self.cluster.harness).await?;
+        let second = Gateway::start(self.args, self.build, &self.cluster.harness).await?;
         let mut first = self.gateway.replace(second);
         self.population.sessions().for_each(|session| session.offline.set(Duration::ZERO));
         self.age_nonces();

@@ -32,7 +32,7 @@ pub(super) async fn measure(
     let ((), control) = futures::try_join!(cluster.start(), control)?;
     let harness = &cluster.harness;
     let fixtures = &harness.fixtures;
-    let gateway = Gateway::start(args, &build.local, harness).await?;
+    let gateway = Gateway::start(args, build, harness).await?;
     let sharing = Sharing::Fixed(args.devices_per_connection);
     let network = Network::new(fixtures.env, build.sdk, gateway.endpoint.clone(), fixtures.cluster, sharing);
     let terms = harness.terms().await;
@@ -40,6 +40,9 @@ pub(super) async fn measure(
 
     let mut run = Run { args, build, cluster, meter, gateway, population: Population::new(network), round };
     let mut result = run.phases(control).await;
+    if result.is_ok() {
+        run.round.record(Figure::FalseFailovers, run.gateway.hung_connections().await?);
+    }
     // The elections of the hang are intended.
     run.round.record(Figure::Elections, count_new_terms(&terms, &run.cluster.harness.terms().await) as f64);
     if result.is_ok() && args.has(Phase::Hang) {

@@ -51,7 +51,7 @@ pub(super) async fn measure(
     cpus.enter_generator()?;
     let harness = &cluster.harness;
     let fixtures = &harness.fixtures;
-    let mut gateway = Gateway::start(args, &build.local, harness).await?;
+    let mut gateway = Gateway::start(args, build, harness).await?;
     let network = Network::new(fixtures.env, build.sdk, gateway.endpoint.clone(), fixtures.cluster, Sharing::Pooled);
     let users = Rc::new(Users::new(network, cluster.phones(STORED_PHONES_MAX as usize)?));
     let probe = Probe::start(args, build.sdk, &gateway.endpoint, cluster).await?;
@@ -63,6 +63,7 @@ pub(super) async fn measure(
     run.round.count("storm's backlog", run.users.take_counts());
     run.round.record(Figure::GatewayElections, count_new_terms(&terms, &harness.terms().await) as f64);
     gateway.server.check()?;
+    run.round.record(Figure::GatewayFalseFailovers, gateway.hung_connections().await?);
     result
 }
 

@@ -1,10 +1,8 @@
 //! Reads the counters that show whether an upgrade damaged a replica.
 
 use anyhow::Context as _;
-use kindred_cli::launcher::NodeProcess;
+use kindred_cli::launcher::{NodeProcess, get_metrics};
 use serde::Serialize;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 
 /// Counters since a process started, or their sum over processes.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
@@ -45,14 +43,4 @@ pub(super) async fn collect(nodes: &[NodeProcess], total: &mut Counters) -> anyh
         total.snapshots_installed += counters.snapshots_installed;
     }
     Ok(())
-}
-
-async fn get_metrics(address: &str) -> anyhow::Result<String> {
-    let mut stream = TcpStream::connect(address).await?;
-    let mut response = String::new();
-    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
-    stream.read_to_string(&mut response).await?;
-    let status = response.lines().next().unwrap_or_default();
-    anyhow::ensure!(status.split(' ').nth(1) == Some("200"), "the response is `{status}`");
-    Ok(response)
 }
