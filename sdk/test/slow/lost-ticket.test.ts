@@ -1,4 +1,5 @@
 // A shard's leader holds unscanned tickets only in its memory.
+import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from 'vitest';
 import { Deployment } from '../support/deployment.js';
 import { newAccount, open, refusal } from '../support/devices.js';
@@ -9,6 +10,8 @@ test('a page gets a new code after the crash of the leader', { timeout: 120_000 
   const phone = await open('phone', { url });
   await phone.register({ account: newAccount() });
   await site.text('shard', 'transfer-leader', '100', '--to', 'eu');
+  // A new cluster logs its tickets, which then survive a crash, until each node's poll has found the recorded settings.
+  await sleep(3_000);
   const codes: string[] = [];
   const linked = (await open('laptop', { url })).link({ onQr: (qr) => void codes.push(qr) });
   await expect.poll(() => codes.length, { timeout: 30_000 }).toBe(1);
