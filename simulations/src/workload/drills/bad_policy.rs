@@ -15,11 +15,9 @@ use rand::rngs::StdRng;
 use tokio::time::sleep;
 
 use super::operator::Operator;
-use super::{DrillResult, reach};
-use crate::clock;
-use crate::faults::Injection;
+use super::{DrillResult, reach, upgrade};
 use crate::workload::clients::Clients;
-use crate::workload::run_state::{Phase, Rollout, WorldCommand};
+use crate::workload::run_state::{Phase, Rollout};
 use crate::workload::spec::WorkloadSpec;
 
 const ROLLED_BACK: &str = "guardrail_rollback";
@@ -35,15 +33,16 @@ const NEW_APP_RATIO: f64 = 0.2;
 const COHORT_ACCOUNTS: usize = 12;
 /// An account of the cohort unlinks its oldest companion beyond this number.
 const COMPANIONS_KEPT: usize = 2;
-/// The planned upgrades and rollbacks run their course until this time. Then the operator finishes the upgrade.
-const UPGRADE_AT: Duration = Duration::from_secs(20);
 /// Tickets that the old app must get from each node after the rollback. The policy would apply to half of them.
 const RECOVERY_TICKETS: usize = 4;
 
 pub(super) async fn run(clients: &Arc<Clients>, spec: &WorkloadSpec) -> DrillResult {
     let mut operator = Operator::new(clients, spec);
     operator.pause(1_000..6_000).await;
-    if !finish_upgrade(clients, &mut operator).await {
+    if clients.run_state.rollout() == Rollout::Mixed {
+        operator.try_before_upgrade().await;
+    }
+    if !upgrade::finish(clients).await {
         clients.run_state.mark_vacuous();
         return Ok(());
     }
@@ -64,28 +63,6 @@ pub(super) async fn run(clients: &Arc<Clients>, spec: &WorkloadSpec) -> DrillRes
         }
     }
     Ok(())
-}
-
-/// Brings the cluster to the version that has policies. Returns false if the fault phase ends first.
-async fn finish_upgrade(clients: &Clients, operator: &mut Operator<'_>) -> bool {
-    let run_state = &clients.run_state;
-    if run_state.rollout() == Rollout::Mixed {
-        operator.try_before_upgrade().await;
-    }
-    for round in 0_usize.. {
-        if run_state.rollout() == Rollout::Finalized || run_state.phase() != Phase::Faults {
-            break;
-        }
-        if clock::now() >= UPGRADE_AT {
-            let node = round % clients.node_count();
-            // The world refuses to upgrade a node that already runs the current release.
-            if !run_state.send_command(WorldCommand::Inject(Injection::Upgrade { node, down_ms: 200 })).await {
-                run_state.send_command(WorldCommand::Inject(Injection::FinalizeUpgrade { node })).await;
-            }
-        }
-        sleep(Duration::from_secs(1)).await;
-    }
-    run_state.rollout() == Rollout::Finalized
 }
 
 async fn roll_out_bad_policy(clients: &Clients, operator: &mut Operator<'_>) -> DrillResult {

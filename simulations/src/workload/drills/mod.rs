@@ -14,6 +14,7 @@ mod refused_approvals;
 mod retry_storm;
 mod strangers;
 mod trust;
+mod upgrade;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,7 +51,7 @@ pub enum Drill {
     Budgets,
     /// A node gets more calls of every priority than it can serve, and then a crowd through gateways with credit.
     Overload,
-    /// Approvals fail until a webhook announces the fault. It needs `events` and the latest cluster version.
+    /// Approvals fail until a webhook announces the fault. It needs `events`.
     RefusedApprovals,
     /// An operator admits, replaces and removes machines, and refuses certificates.
     Trust,
