@@ -13,7 +13,8 @@ use kindred_model::spec::{Account, Status, Subject};
 use kindred_wire::convert::raw;
 use kindred_wire::pb::admin::v1::{AccountBundle, ImportItem, ListAccountsRequest, NamedSession};
 use kindred_wire::pb::session::v1::reconcile_reply::Result as Reconciled;
-use kindred_wire::pb::status::v1::{Advice, DiagnoseRequest, Stage};
+use kindred_wire::pb::status::v1::gateways_client::GatewaysClient;
+use kindred_wire::pb::status::v1::{Advice, DiagnoseRequest, GatewayReport, GatewayState, ReportGatewayRequest, Stage};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -56,7 +57,7 @@ pub async fn run(clients: &Clients, mut rng: StdRng) {
 
 impl Inspection<'_> {
     async fn make_call(&self, views: &mut Vec<(AccountId, ClientView)>, rng: &mut StdRng) -> Result<(), Error> {
-        match (rng.random_range(0..26), views.choose(rng).cloned()) {
+        match (rng.random_range(0..28), views.choose(rng).cloned()) {
             (0..4, Some((id, view))) => self.reconcile(&id, view).await?,
             (0..6, _) => views.push((self.account.account.clone(), self.get_account().await?)),
             (6..8, _) => views.push((self.account.account.clone(), self.list_sessions().await?)),
@@ -71,6 +72,8 @@ impl Inspection<'_> {
             (22, _) => _ = self.client.get_linking().await?,
             (23, _) => _ = self.client.health_history(600, 0).await?,
             (24, _) => _ = self.client.pairings(&self.account.account).await?,
+            (25, _) => self.report_stopped_gateway(rng).await,
+            (26, _) => self.list_gateways().await?,
             // The value is the nodes' own, so that only the command itself has an effect.
             _ => self.client.set_cluster_setting(settings::ISSUER, "").await?,
         }
@@ -214,6 +217,31 @@ impl Inspection<'_> {
         let reply = self.client.diagnose(report.clone()).await?;
         if reply.advice.contains(&Advice::Relink.into()) {
             self.report(format!("Diagnose advises to link again after {}", report.error));
+        }
+        Ok(())
+    }
+
+    async fn report_stopped_gateway(&self, rng: &mut StdRng) {
+        let Some(channel) = self.clients.channel(rng.random_range(0..self.clients.node_count())) else { return };
+        let now_ms = self.clients.env.clock.wall_ms();
+        let report = GatewayReport {
+            name: format!("gateway-{}", rng.random_range(0..3)),
+            instance: rng.random(),
+            sequence: 1,
+            batch: 1,
+            started_ms: now_ms,
+            stopped_ms: now_ms,
+            ..GatewayReport::default()
+        };
+        let request = ReportGatewayRequest { report: Some(report), ..ReportGatewayRequest::default() };
+        _ = GatewaysClient::new(channel).report_gateway(request).await;
+    }
+
+    /// Every gateway has stopped cleanly, so no fault of the nodes may make one count as running or missing.
+    async fn list_gateways(&self) -> Result<(), Error> {
+        let reply = self.client.list_gateways().await?;
+        if let Some(wrong) = reply.gateways.iter().find(|it| it.state() != GatewayState::Stopped) {
+            self.report(format!("ListGateways returned {wrong:?} for a gateway that has stopped"));
         }
         Ok(())
     }
