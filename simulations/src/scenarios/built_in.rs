@@ -88,6 +88,7 @@ built_in! {
     "silent-divergence",
     "slow-hop",
     "sparse",
+    "spread-divergence",
     "stale-list",
     "stampede",
     "trust",

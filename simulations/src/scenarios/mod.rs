@@ -135,8 +135,9 @@
 //!
 //! The world never destroys the data of a majority, or any data while a shard has fewer than three voters. Any two
 //! nodes may come to share a shard, so it damages one voter at a time, until that node is ready and no shard counts on
-//! a vote that it lost. Crashes and partitions may hit any number of nodes. A fault that finds its node down is
-//! skipped. Clock faults change what `Env` reports, while tokio's timers keep true time.
+//! a vote that it lost. `state_divergence` leaves out a shard whose replicas still differ. Crashes and partitions may
+//! hit any number of nodes. A fault that finds its node down is skipped. Clock faults change what `Env` reports, while
+//! tokio's timers keep true time.
 //!
 //! Faults are numbered from 0 in time order. Select them with `--only-faults '#3,#7'`, `--only-faults crash,partition`,
 //! `--without-faults` or `--until-ms`. They are planned before the run, so removing one leaves the others in place.

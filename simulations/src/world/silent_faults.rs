@@ -125,6 +125,11 @@ impl World {
         let mut shared = Vec::new();
         let mut single = Vec::new();
         for (shard, _) in self.map.shards() {
+            // A snapshot can copy the first loss to a second replica. Another loss would then leave three different
+            // states, which only an operator can repair.
+            if self.checks.repairs.has_diverged(shard) {
+                continue;
+            }
             let Some((generation, log_index)) = position(disk.as_ref(), shard) else { continue };
             let (from, to) = keys::state_range(shard, generation);
             for (stored, _) in disk.scan(Column::State, &from, &to, usize::MAX)? {

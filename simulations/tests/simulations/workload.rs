@@ -187,6 +187,17 @@ fn wiped_node_records_events_before_it_has_read_the_cluster_version() {
 }
 
 #[test]
+fn replicas_agree_again_after_a_snapshot_has_spread_a_divergence() {
+    let (summary, history, out) = run("spread-divergence", 1, &[]);
+    assert_eq!((&summary["ok"], &summary["faults"]["state_divergence"]), (&true.into(), &1.into()), "{summary:#}");
+    let events = history.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
+    let receivers: Vec<_> = events.filter(|event| event["note"] == "installed").map(|e| e["node"].clone()).collect();
+    // The first snapshot spreads the loss. The new majority then outvotes the only intact replica.
+    assert_eq!(receivers, ["amsterdam-2", "amsterdam-1"]);
+    std::fs::remove_dir_all(out).unwrap();
+}
+
+#[test]
 fn until_ms_suppresses_later_faults() {
     let summary = assert_passes("rolling-restart", 1, &["--until-ms", "1"]);
     assert_eq!((&summary["faults"], &summary["restarts"]), (&serde_json::json!({}), &serde_json::json!(0)));

@@ -51,6 +51,10 @@ impl Repairs {
         self.restored.retain(|restored| restored.node == node);
     }
 
+    pub fn has_diverged(&self, shard: ShardId) -> bool {
+        self.divergences.iter().any(|divergence| divergence.shard == shard && divergence.since.is_some())
+    }
+
     pub fn is_pending(&self, node: usize) -> bool {
         self.divergences.iter().any(|divergence| divergence.node == node && divergence.since.is_some())
             || self.restored.iter().any(|restored| restored.node == node)
