@@ -67,6 +67,9 @@ def tracked_files() -> list[str]:
 
 @pytest.fixture(scope="module")
 def checkout(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    if not os.environ.get("KINDRED_PROGRAMS"):
+        # scripts/image would compile RocksDB in the copy, where Cargo takes crates/new-tls for a broken crate.
+        subprocess.run([ROOT / "scripts/rocksdb", "static"], check=True)
     copy = tmp_path_factory.mktemp("checkout")
     for name in tracked_files():
         (copy / name).parent.mkdir(parents=True, exist_ok=True)
