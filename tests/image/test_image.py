@@ -28,6 +28,7 @@ KEY_FILES = "key-encryption-key keys .env node.key ca.pem phone.json secret.yaml
 SOURCES = re.compile(
     r"(.*/)?Cargo\.(toml|lock)|proto/.*\.proto|(crates|tools)/[^/]+/(build\.rs|(assets|templates|proto)/.*)"
     r"|((crates|tools|testing)/[^/]+|simulations)/src/.*(?<!\.txt)|simulations/scenarios/.*|deploy/systemd/.*"
+    r"|tests/fixtures/[^/]+/protos/node\.binpb"
 )
 READY_SECONDS = 60
 CONFIG = """
