@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep};
 
 use super::outcome::{Outcome, RoundOutcome};
 use super::{Args, connections};
+use crate::chaos::outcome::{count_operations, unanswered_operations};
 use crate::chaos::report::{Report, longest_stall_ms};
 use crate::chaos::world::World;
 use crate::chaos::{edge, final_checks, workload};
@@ -32,8 +33,11 @@ const CONNECTIONS_MIN: usize = 3;
 pub(super) const SESSIONS_AT_START: usize = 20;
 /// The sessions that it must create after the last fault.
 const SESSIONS_AT_END: usize = 20;
-/// The fewest sessions of a round: enough for every kind of operation to occur.
+/// The fewest sessions of a round. They are usually enough for every kind of operation to succeed.
 const SESSIONS_MIN: usize = 150;
+/// The workload draws its operations at random, so a round may need more sessions before the rarest one has succeeded.
+const SESSIONS_PER_EXTENSION: usize = 50;
+const EXTENSIONS_MAX: usize = 6;
 /// How long the workload may go without a new session while a round waits for some.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -104,6 +108,9 @@ impl Round<'_> {
             let controlled = async {
                 let value = control.await?;
                 self.await_sessions((world.session_count() + SESSIONS_AT_END).max(SESSIONS_MIN)).await?;
+                let is_covered = || unanswered_operations(&count_operations(&world.recorder.events())).is_empty();
+                extend_until(is_covered, || self.await_sessions(world.session_count() + SESSIONS_PER_EXTENSION))
+                    .await?;
                 anyhow::Ok(value)
             };
             let result = controlled.await;
@@ -144,6 +151,20 @@ impl Round<'_> {
     }
 }
 
+/// Extends a round at most [`EXTENSIONS_MAX`] times. The round's outcome reports a gap that remains.
+async fn extend_until<F>(is_covered: impl Fn() -> bool, extend: impl Fn() -> F) -> anyhow::Result<()>
+where
+    F: Future<Output = anyhow::Result<()>>,
+{
+    for _ in 0..EXTENSIONS_MAX {
+        if is_covered() {
+            break;
+        }
+        extend().await?;
+    }
+    Ok(())
+}
+
 /// Validates a session linearizably, outside the history.
 pub(super) async fn verdict(client: &Client, known: &KnownSession) -> Result<Option<Verdict>, Error> {
     let request = ValidateRequest {
@@ -153,4 +174,24 @@ pub(super) async fn verdict(client: &Client, known: &KnownSession) -> Result<Opt
         ..ValidateRequest::default()
     };
     Ok(client.validate(request).await?.verdict)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_round_is_extended_until_it_is_covered_or_reaches_the_limit() {
+        for (needed, expected) in [(0, 0), (2, 2), (usize::MAX, EXTENSIONS_MAX)] {
+            let extensions = Cell::new(0);
+            let extend = || async {
+                extensions.set(extensions.get() + 1);
+                Ok(())
+            };
+            extend_until(|| extensions.get() >= needed, extend).await.unwrap();
+            assert_eq!(extensions.get(), expected, "{needed} needed");
+        }
+    }
 }
