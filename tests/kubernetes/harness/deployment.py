@@ -63,12 +63,23 @@ class Deployment:
             seconds.append(round(timestamp(ready_condition(pod)["lastTransitionTime"]) - timestamp(started)))
         return seconds
 
+    def delete_pods(self, *pods: str, flags: str = "") -> None:
+        """Deletes nodes' pods, and waits until they are gone.
+
+        The wait of kubectl 1.34 never ends if it takes a replacement for the deleted pod, which has the same name:
+        https://github.com/kubernetes/kubernetes/issues/135562
+        """
+        before = self.pods()
+        deleted = {before[pod]["metadata"]["uid"] for pod in pods}
+        self.sh(f"kube delete pod --wait=false {flags} {' '.join(pods)}")
+        wait_for(f"the deletion of {', '.join(pods)}", lambda: deleted.isdisjoint(self.pod_ids()))
+
     def stop_pods(self, *pods: str, lose_volumes: bool = False) -> None:
         """Stops pods and keeps their replacements from being scheduled, until `allow_scheduling`."""
         self.sh("kubectl cordon --selector kubernetes.io/os=linux")
         if lose_volumes:
             self.sh(f"kube delete persistentvolumeclaim --wait=false {' '.join(f'data-{pod}' for pod in pods)}")
-        self.sh(f"kube delete pod {'--grace-period=1' if lose_volumes else ''} {' '.join(pods)}")
+        self.delete_pods(*pods, flags="--grace-period=1" if lose_volumes else "")
 
     def allow_scheduling(self) -> None:
         self.sh("kubectl uncordon --selector kubernetes.io/os=linux")

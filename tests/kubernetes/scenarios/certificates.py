@@ -98,5 +98,5 @@ def rotate_ca(context: Context) -> None:
         ca = secret(kindred, "kindred-node-tls")["ca.crt"]
         wait_for("the old CA to be rejected", lambda: not any(handshake(ip, ca, old_client) for ip in pods))
         # Open connections between nodes would hide a certificate that does not work.
-        kindred.sh("kube delete pod kindred-1")
+        kindred.delete_pods("kindred-1")
         kindred.await_healthy()

@@ -63,7 +63,7 @@ def second_rendering(context: Context) -> None:
     kindred.sh(f"{render} --dry-run=server --take-ownership | kubectl apply -f -")
     require(secrets() == before, "a rendering that read the cluster replaced a Secret")
     # Open connections between nodes would hide a certificate that does not work.
-    kindred.sh("kube delete pod kindred-1")
+    kindred.delete_pods("kindred-1")
     kindred.await_healthy()
 
 

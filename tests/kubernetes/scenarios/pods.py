@@ -1,7 +1,7 @@
 """Pods that restart, move or lose their volume."""
 
 from harness.context import Allow, Context
-from harness.deployment import NODES, is_ready
+from harness.deployment import is_ready
 from harness.shell import require, wait_for
 
 
@@ -65,7 +65,7 @@ def all_pods_deleted(context: Context) -> None:
     kindred = context.chart()
     before = kindred.pod_ids()
     with context.load(kindred, Allow.OUTAGE):
-        kindred.sh(f"kube delete pods {NODES}")
+        kindred.delete_pods(*kindred.pods())
         kindred.await_healthy()
     require(not before & kindred.pod_ids(), "a pod did not restart")
     context.result.ready_seconds = kindred.ready_seconds()
