@@ -66,7 +66,7 @@ class Deployment:
     def delete_pods(self, *pods: str, flags: str = "") -> None:
         """Deletes nodes' pods, and waits until they are gone.
 
-        The wait of kubectl 1.34 never ends if it takes a replacement for the deleted pod, which has the same name:
+        The wait of kubectl 1.34 never ends if it mistakes the replacement, which has the same name, for the old pod:
         https://github.com/kubernetes/kubernetes/issues/135562
         """
         before = self.pods()

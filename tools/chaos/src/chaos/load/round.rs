@@ -35,7 +35,7 @@ pub(super) const SESSIONS_AT_START: usize = 20;
 const SESSIONS_AT_END: usize = 20;
 /// The fewest sessions of a round. They are usually enough for every kind of operation to succeed.
 const SESSIONS_MIN: usize = 150;
-/// The workload draws its operations at random, so a round may need more sessions before the rarest one has succeeded.
+/// The sessions added at a time while a required operation has not succeeded. The workload draws operations at random.
 const SESSIONS_PER_EXTENSION: usize = 50;
 const EXTENSIONS_MAX: usize = 6;
 /// How long the workload may go without a new session while a round waits for some.
@@ -151,7 +151,7 @@ impl Round<'_> {
     }
 }
 
-/// Extends a round at most [`EXTENSIONS_MAX`] times. The round's outcome reports a gap that remains.
+/// Extends a round at most [`EXTENSIONS_MAX`] times. The round's outcome reports a coverage gap that remains.
 async fn extend_until<F>(is_covered: impl Fn() -> bool, extend: impl Fn() -> F) -> anyhow::Result<()>
 where
     F: Future<Output = anyhow::Result<()>>,
