@@ -16,7 +16,7 @@ use prost::Message as _;
 
 use super::queue::Now;
 
-/// Longer than nodes list an ended fault.
+/// How long an ended fault is remembered after its record has gone. A node that was cut off may still list it.
 const ENDED_KEPT_MS: u64 = 2 * 3_600_000;
 
 /// Shards store it, so field numbers are permanent.
@@ -35,8 +35,6 @@ struct Announcements {
 struct Announcement {
     #[prost(uint64, tag = "1")]
     sequence: u64,
-    #[prost(uint64, tag = "2")]
-    wall_ms: u64,
     /// That of the record. A copy with an earlier time is outdated.
     #[prost(uint64, tag = "3")]
     last_seen_ms: u64,
@@ -50,7 +48,7 @@ pub(super) struct FaultAnnouncer {
     announced: Announcements,
     /// Above the sequence numbers that a restore has lost.
     sequence_base: u64,
-    /// The monotonic time since which each open fault has had no current record.
+    /// The monotonic time since which each announced fault has had no current record.
     missing: BTreeMap<String, u64>,
 }
 
@@ -75,7 +73,13 @@ impl FaultAnnouncer {
         }
         let mut missing = BTreeMap::new();
         for (id, Announcement { open, last_seen_ms, .. }) in self.announced.faults.clone() {
-            let Some(told) = open else { continue };
+            let since_ms = self.missing.get(&id).copied().unwrap_or(now.monotonic_ms);
+            let Some(told) = open else {
+                if records.iter().all(|it| it.id != id) {
+                    missing.insert(id, since_ms);
+                }
+                continue;
+            };
             if let Some(record) = records.iter().find(|it| it.id == id && it.last_seen_ms >= last_seen_ms) {
                 let fault = describe(record);
                 if (&fault.cause, &fault.severity, &fault.state) != (&told.cause, &told.severity, &told.state) {
@@ -84,7 +88,6 @@ impl FaultAnnouncer {
                 }
                 continue;
             }
-            let since_ms = self.missing.get(&id).copied().unwrap_or(now.monotonic_ms);
             if now.monotonic_ms < since_ms + FAULT_RECORD_LOST_MS {
                 missing.insert(id, since_ms);
             } else {
@@ -129,16 +132,18 @@ impl FaultAnnouncer {
         let told = self.announced.faults.entry(fault.id.clone()).or_default();
         let sequence = told.sequence.max(self.sequence_base) + 1;
         let open = (fault.state != FaultState::Ended.name()).then(|| fault.clone());
-        *told = Announcement { sequence, wall_ms: now.wall_ms, last_seen_ms, open };
+        *told = Announcement { sequence, last_seen_ms, open };
         events::fault(kind, fault, sequence, now.wall_ms)
     }
 
-    /// Forgets the ended fault that was seen longest ago, if it is old or its place is needed.
+    /// Forgets the ended fault that was seen longest ago, if its record is long gone or its place is needed. The wall
+    /// clock has no say, because one that jumps would make a listed fault new again.
     fn forget_ended(&mut self, now: Now) {
         let Announcements { since_ms, faults } = &mut self.announced;
         let ended = faults.iter().filter(|(_, told)| told.open.is_none());
         let Some((id, told)) = ended.min_by_key(|(_, told)| told.last_seen_ms) else { return };
-        if faults.len() >= ANNOUNCED_FAULTS_MAX || now.wall_ms.abs_diff(told.wall_ms) > ENDED_KEPT_MS {
+        let is_gone = self.missing.get(id).is_some_and(|missing_ms| now.monotonic_ms > missing_ms + ENDED_KEPT_MS);
+        if faults.len() >= ANNOUNCED_FAULTS_MAX || is_gone {
             *since_ms = (*since_ms).max(Some(told.last_seen_ms + 1));
             let id = id.clone();
             faults.remove(&id);
@@ -236,8 +241,19 @@ mod tests {
         let records = [record("earlier", Ended, 110), record("later", Ended, 400)];
         check(announcer, 300, &records[..1], "");
         check(announcer, 900, &records, "1 fault.started, 2 fault.ended");
-        check(announcer, 9_000, &records, "");
+        check(announcer, 1_000, &[], "");
+        check(announcer, 9_000, &[], "");
         assert!(announcer.announced.faults.is_empty());
+        check(announcer, 9_001, &records, "");
+    }
+
+    #[test]
+    fn ended_fault_is_not_announced_again_when_the_wall_clock_jumps() {
+        let announcer = &mut FaultAnnouncer::default();
+        let records = [Fault::from(record("a", Ended, 50_000))];
+        let mut count =
+            |wall_s: u64| announcer.observe(&records, Now { monotonic_ms: 0, wall_ms: 1_000 * wall_s }).len();
+        assert_eq!([49_000, 1_000, 1_001, 90_000, 1_002].map(&mut count), [2, 0, 0, 0, 0]);
     }
 
     #[test]
