@@ -94,7 +94,10 @@ fn changes(snapshot: &Snapshot) -> Vec<(u64, String)> {
     let markers = snapshot.markers.iter().filter(|it| !it.is_pause());
     let markers = markers.map(|it| (it.wall_ms, format!("the {} {}", it.subject, it.change)));
     let actions = snapshot.operator_actions.iter().filter(|it| it.outcome == "OK");
-    let actions = actions
-        .map(|it| (it.wall_ms, format!("{} called {}", it.operator, it.method.rsplit('/').next().unwrap_or(""))));
+    let actions = actions.map(|it| {
+        // A caller on a plaintext listener has no name.
+        let operator = if it.operator.is_empty() { "an anonymous operator" } else { &it.operator };
+        (it.wall_ms, format!("{operator} called {}", it.method.rsplit('/').next().unwrap_or("")))
+    });
     markers.chain(actions).collect()
 }

@@ -4,7 +4,7 @@ use kindred_health::analysis::Analysis;
 use kindred_health::anomalies::{Finding, find};
 use kindred_health::diagnosis::{Cause, Report};
 use kindred_health::faults::{self, FaultState, Severity};
-use kindred_health::snapshot::{Marker, Snapshot, Stage};
+use kindred_health::snapshot::{Marker, OperatorAction, Snapshot, Stage};
 use kindred_health::sources;
 use kindred_health::steps::{Attempt, Journey, Labels, Step, StepResult, Success, totals};
 
@@ -45,6 +45,16 @@ fn a_record_names_a_pausing_node_missing_nodes_and_the_last_change() {
     site.users_per_second = 5;
     site.run(30, refuse_all);
     assert!(site.faults[0].next_step.ends_with("gw-1 started."), "{:?}", site.faults);
+}
+
+#[test]
+fn a_record_names_an_operator_without_a_certificate_as_anonymous() {
+    let mut site = Site::new(0);
+    let (method, outcome) = ("kindred.admin.v1.Admin/MoveAccount".into(), "OK".into());
+    let action = OperatorAction { wall_ms: site.now_ms, method, outcome, count: 1, ..OperatorAction::default() };
+    site.recorder.record_action(site.now_ms, &action);
+    site.run(40, refuse_all);
+    assert!(site.faults[0].next_step.ends_with(", an anonymous operator called MoveAccount."), "{:?}", site.faults);
 }
 
 #[test]
