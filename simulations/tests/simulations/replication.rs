@@ -5,17 +5,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use kindred_client::request_id;
 use kindred_client::revocations::Feed;
+use kindred_client::{RetryPolicy, request_id};
 use kindred_core::id::ShardId;
 use kindred_simulations::faults::Injection;
 use kindred_simulations::scenarios::owner::Owner;
 use kindred_simulations::world::{Network, Setup, World};
 use kindred_wire::pb::admin::v1::Survival;
+use kindred_wire::reason::Reason;
+use tokio::time::sleep;
 use tracing::field::{Field, Visit};
 use tracing_subscriber::Layer;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::{Context, SubscriberExt as _};
+
+use crate::resharding::{FIRST, Run};
 
 const NETWORKS: [Network; 2] = [Network::Messages, Network::Tonic];
 /// The first shard of the second region, which node 1 leads.
@@ -201,6 +205,30 @@ fn forwarded_write_leaves_a_hung_leader_once_it_is_replaced() {
     });
     world.run_for(Duration::from_secs(1)).unwrap();
     assert!(continues_without_node_1(&mut world, &writes, Duration::from_millis(1_700)));
+}
+
+/// `OVERLOADED` would raise the wrong alert, and tell the client that no other node can help.
+#[test]
+fn unlink_that_expires_while_the_quorum_is_lost_is_not_refused_as_overload() {
+    let mut run = Run::start(Setup::new(7, Network::Messages), 1);
+    assert_eq!(run.world.leader(FIRST).unwrap().0, 0);
+    run.step(async |client, _, owners| owners[0].link(client, client).await.map(drop));
+    for node in [1, 2] {
+        run.world.inject(&Injection::Crash { node, down_ms: 6_000 }).unwrap();
+    }
+    run.step(async |client, env, owners| {
+        let patient = RetryPolicy { attempts: 1, attempt: Duration::from_secs(12), ..RetryPolicy::default() };
+        let client = client.clone().with_retry_policy(patient);
+        let unlink = async |after_ms| {
+            sleep(Duration::from_millis(after_ms)).await;
+            let phone = &owners[0].phone;
+            client.unlink(phone, &phone.session, request_id(env)).await.err().and_then(|error| error.reason())
+        };
+        // The first may take the entry in flight.
+        let (_, queued) = tokio::join!(unlink(0), unlink(300));
+        assert_eq!(queued, Some(Reason::ShardUnavailable));
+        Ok(())
+    });
 }
 
 #[test]

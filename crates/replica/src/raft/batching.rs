@@ -151,7 +151,7 @@ mod tests {
         let principal = if delay == Defer { Principal::Cluster } else { Principal::Operator("ann".to_owned()) };
         let invocation = Invocation { request, policy_version: 0, principal, command };
         let deadline = Instant::now() + Duration::from_millis(time_limit_ms);
-        Proposal { invocation, deadline, delay, reply: oneshot::channel().0 }
+        Proposal { invocation, queued_at: Instant::now(), deadline, delay, reply: oneshot::channel().0 }
     }
 
     /// The time and size of each entry, if commands arrive at these times. Time is paused, so the times are exact.

@@ -32,6 +32,7 @@ use crate::state::State;
 /// A verified command in the proposal queue.
 pub struct Proposal {
     pub invocation: Invocation,
+    pub queued_at: Instant,
     /// The command is refused if it is still queued at this time.
     pub deadline: Instant,
     pub delay: Delay,
@@ -49,6 +50,8 @@ pub struct Proposer {
     proposal_seconds: Histogram,
     /// Term and monotonic time of this replica's latest proposal.
     previous: Option<(u64, u64)>,
+    /// The end of the latest proposal that took longer than an election timeout.
+    stall_ended_at: Option<Instant>,
     #[cfg(kindred_mutants)]
     previous_wall_ms: Option<u64>,
 }
@@ -72,6 +75,7 @@ impl Proposer {
             entry_commands: metrics::histogram!(crate::metrics::ENTRY_COMMANDS),
             proposal_seconds: metrics::histogram!(crate::metrics::PROPOSAL_SECONDS),
             previous: None,
+            stall_ended_at: None,
             #[cfg(kindred_mutants)]
             previous_wall_ms: None,
         }
@@ -87,6 +91,9 @@ impl Proposer {
             let proposed_at = Instant::now();
             self.propose(batch).await;
             commit_time = proposed_at.elapsed();
+            if commit_time >= Duration::from_millis(self.raft.config().election_timeout_max) {
+                self.stall_ended_at = Some(Instant::now());
+            }
         }
     }
 
@@ -94,9 +101,9 @@ impl Proposer {
         let now = Instant::now();
         let mut invocations = Vec::with_capacity(batch.len());
         let mut waiting = Vec::with_capacity(batch.len());
-        for Proposal { invocation, deadline, reply, .. } in batch {
+        for Proposal { invocation, queued_at, deadline, reply, .. } in batch {
             if deadline < now {
-                let _ = reply.send(Err(self.expiry_error().into()));
+                let _ = reply.send(Err(self.expiry_error(queued_at).into()));
             } else if !reply.is_closed() {
                 invocations.push(invocation);
                 waiting.push(reply);
@@ -138,9 +145,13 @@ impl Proposer {
         }
     }
 
-    /// Why a command expired in the queue. Without a quorum the cause is not load, and the caller may fail over.
-    fn expiry_error(&self) -> ShardError {
-        if leader_age_ms(&self.raft).is_none_or(|age_ms| age_ms >= self.raft.config().election_timeout_max) {
+    /// Why a command expired in the queue. Without a quorum the cause is not load, and the caller may fail over. The
+    /// queue is read only after the entry in flight has ended, so the quorum may be back by now.
+    fn expiry_error(&self, queued_at: Instant) -> ShardError {
+        let was_stalled = self.stall_ended_at.is_some_and(|ended_at| queued_at < ended_at);
+        if was_stalled
+            || leader_age_ms(&self.raft).is_none_or(|age_ms| age_ms >= self.raft.config().election_timeout_max)
+        {
             return NO_LEADER;
         }
         metrics::counter!(crate::metrics::PROPOSALS_SHED).increment(1);

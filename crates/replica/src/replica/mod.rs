@@ -324,7 +324,7 @@ impl Replica {
         }
         let (reply, decided) = oneshot::channel();
         let delay = deferral::delay_of(self, &invocation.command);
-        let proposal = Proposal { invocation, deadline, delay, reply };
+        let proposal = Proposal { invocation, queued_at: Instant::now(), deadline, delay, reply };
         if self.proposals.try_send(proposal).is_err() {
             metrics::counter!(crate::metrics::PROPOSALS_SHED).increment(1);
             return Err(ShardError::Overloaded { retry_after_ms: 100 }.into());
