@@ -76,6 +76,7 @@ built_in! {
     "regional-sagas",
     "regions",
     "registered-too-soon",
+    "reopened-ticket",
     "replays-end-nobody",
     "request-context",
     "retry-storm",

@@ -50,7 +50,7 @@ use kindred_store::simulated::SimEngine;
 use kindred_wire::net::Net;
 use rand::{RngExt as _, rngs::StdRng};
 
-pub use checks::Milestone;
+pub use checks::{HeldSalts, Milestone};
 pub use event::{Event, EventKind};
 pub use network::UNSUPPORTED_OVER_TONIC;
 pub use node::{ACCOUNT_RECOVERY_WAIT, ExitCause};

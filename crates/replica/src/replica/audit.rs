@@ -1,10 +1,12 @@
-//! Shows a simulation the steps of consensus that leave nothing on a disk: acknowledgements, votes and reads.
+//! Shows a simulation the steps of consensus that leave nothing on a disk: acknowledgements, votes, reads and
+//! tickets in memory.
 //!
 //! The auditor is thread-local, because a simulation runs the whole cluster on one thread. A real node has none.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
+use kindred_core::model::Ticket;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::raft::{VoteRequest, VoteResponse};
 use tokio::time::Instant;
@@ -35,6 +37,8 @@ pub enum Step<'a> {
     VoteRequested(&'a VoteRequest<Types>),
     /// The leader with this vote asked to be replaced.
     TransferRequested(Vote),
+    /// As a leader, it has answered from this ticket in its memory.
+    TicketHeld(&'a Ticket),
     /// As a leader, it goes on with a transfer although some of its tickets are only in memory.
     HandoverAbandoned,
     /// It campaigns against the leader with this vote, without waiting for the lease.

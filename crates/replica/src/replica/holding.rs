@@ -13,7 +13,7 @@ use kindred_core::limits::ENTRY_COMMANDS_MAX;
 use kindred_core::model::{Method, Rejection, Ticket};
 use kindred_core::mutant;
 use kindred_core::state_machine::command::{Command, Invocation};
-use kindred_core::state_machine::outcome::{Aggregate, CommitResult};
+use kindred_core::state_machine::outcome::{Aggregate, CommitResult, Outcome};
 use kindred_core::state_machine::properties::Scope;
 use kindred_core::state_machine::state::{Key, ReadError, Shard, View};
 use parking_lot::MutexGuard;
@@ -86,6 +86,9 @@ impl<'a> Holder<'a> {
             (Route::Memory(reply, events), shard_time_ms) => {
                 if let Some(observer) = replica.state.context.observer.get() {
                     observer.applied(replica.shard(), &events, true);
+                }
+                if let Ok(Outcome::Ticket(ticket)) = &reply {
+                    Audit::begin(replica).end(|| Step::TicketHeld(ticket));
                 }
                 replica.state.notify(&[Aggregate::Ticket(id)]);
                 Ok(CommitResult { reply, log_index: 0, shard: None, shard_time_ms, nonce: Vec::new() })

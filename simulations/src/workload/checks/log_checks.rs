@@ -60,7 +60,7 @@ impl LogObserver {
         if !self.has_diverged {
             let main = run_state.recorder.events();
             let side = run_state.side_recorder.events();
-            let replies = self.model.check_replies([&main, &side], &run_state.take_expectations());
+            let replies = self.model.check_replies(world, [&main, &side], &run_state.take_expectations());
             replies.into_iter().for_each(|it| run_state.report_violation(it));
             run_state.events.check(run_state);
         }

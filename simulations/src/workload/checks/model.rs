@@ -121,10 +121,15 @@ impl ModelCheck {
         })
     }
 
-    pub fn check_replies(&mut self, histories: [&[Event]; 2], expectations: &[Expectation]) -> Vec<Violation> {
+    pub fn check_replies(
+        &mut self,
+        world: &World,
+        histories: [&[Event]; 2],
+        expectations: &[Expectation],
+    ) -> Vec<Violation> {
         let earlier = self.earlier.iter().map(|(began_us, model)| (*began_us, model));
         let incarnations: Vec<_> = earlier.chain([(self.recovered_at_us, &self.conformance)]).collect();
-        replies::check(histories, expectations, &incarnations, &self.elections, &mut self.counts)
+        replies::check(histories, expectations, &incarnations, &self.elections, &world.held_salts(), &mut self.counts)
     }
 
     /// A note for each session that has ended in an account whose id has this prefix.

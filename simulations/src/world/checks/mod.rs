@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use kindred_check::CheckerCounts;
 
+pub use self::consensus::HeldSalts;
 pub use self::placement::Milestone;
 pub(super) use self::repairs::{Divergence, RestoredReplica};
 use crate::summary::Violation;

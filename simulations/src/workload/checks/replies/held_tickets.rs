@@ -15,6 +15,7 @@ use kindred_model::spec::Subject;
 use super::past::{Past, Span, When, ticket_id};
 use super::tickets::named_ticket;
 use super::{Claim, Expectation, require};
+use crate::world::HeldSalts;
 
 /// The first entry of a term that no completed handover preceded, with the shard map at that time.
 pub struct Election {
@@ -28,13 +29,19 @@ pub struct Election {
 pub struct HeldTickets<'a> {
     past: &'a Past<'a>,
     elections: &'a [Election],
+    salts: &'a HeldSalts,
     operations: Vec<&'a Op<'a>>,
     /// The tickets that may have been held, each with the time of its device's first request.
     opened: BTreeMap<&'a str, u64>,
 }
 
 impl<'a> HeldTickets<'a> {
-    pub fn new(past: &'a Past<'a>, timelines: &'a [Timeline<'a>; 2], elections: &'a [Election]) -> Self {
+    pub fn new(
+        past: &'a Past<'a>,
+        timelines: &'a [Timeline<'a>; 2],
+        elections: &'a [Election],
+        salts: &'a HeldSalts,
+    ) -> Self {
         let operations: Vec<_> = timelines.iter().flat_map(|timeline| &timeline.operations).collect();
         let mut first_calls = BTreeMap::new();
         let mut opened = BTreeMap::new();
@@ -47,7 +54,7 @@ impl<'a> HeldTickets<'a> {
                 opened.entry(ticket).or_insert(first_us);
             }
         }
-        Self { past, elections, operations, opened }
+        Self { past, elections, salts, operations, opened }
     }
 
     /// Whether a ticket in memory explains a reply that the log does not.
@@ -72,7 +79,7 @@ impl<'a> HeldTickets<'a> {
         self.may_be_in(&id.to_string(), state, expectation.span)
     }
 
-    /// A new ticket is missing only if it was not in the log, and its own shard has lost its leader.
+    /// A new ticket is missing only if its QR code was not in the log, and its own shard has lost its leader.
     pub fn check_loss(&self, op: &Op<'_>) -> Result<(), String> {
         let Some((id, first_us)) = named_ticket(op.op).and_then(|id| self.opened.get_key_value(id)) else {
             return Ok(());
@@ -81,13 +88,23 @@ impl<'a> HeldTickets<'a> {
         if !is_missing || self.is_key_retired(op.into()) {
             return Ok(());
         }
-        require(self.may_be_in(id, "OPEN", op.into()), "the ticket was in the log")?;
+        require(self.may_be_in(id, "OPEN", op.into()) || self.scans_lost_copy(id, op), "the ticket was in the log")?;
         let is_cause = |it: &Election| {
             it.at_us <= op.done_us
                 && *first_us <= it.noticed_us
                 && ticket_id(id).and_then(|id| it.map.ticket(&id)) == Some(it.shard)
         };
         require(self.elections.iter().any(is_cause), "the ticket's shard had kept or handed over its leadership")
+    }
+
+    /// Whether the call may have scanned a copy with other QR codes than the stored one. A late copy of its request
+    /// opens a lost ticket again under another salt, and a handover then stores that.
+    fn scans_lost_copy(&self, id: &str, op: &Op<'_>) -> bool {
+        let has_other_copy = |stored: &Ticket| {
+            self.salts.get(&stored.id).is_some_and(|held| held.iter().any(|salt| *salt != stored.reference_salt))
+        };
+        matches!(op.op, Operation::Scan { .. })
+            && self.stored(id, op.into(), When::During).flatten().any(has_other_copy)
     }
 
     /// Whether the ticket may have been in memory in this state during the call. One that has ended is never scanned.

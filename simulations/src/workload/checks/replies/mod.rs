@@ -20,6 +20,7 @@ use self::held_tickets::HeldTickets;
 use self::past::Past;
 pub use self::past::{Span, When};
 use crate::summary::Violation;
+use crate::world::HeldSalts;
 
 pub const RULE: &str = "reply_differs_from_model";
 
@@ -30,6 +31,7 @@ pub fn check(
     expectations: &[Expectation],
     incarnations: &[(u64, &Conformance)],
     elections: &[Election],
+    salts: &HeldSalts,
     counts: &mut CheckerCounts,
 ) -> Vec<Violation> {
     let timelines = match histories.map(Timeline::new) {
@@ -39,7 +41,7 @@ pub fn check(
         [Err(_), _] => return Vec::new(),
     };
     let past = Past::new(incarnations);
-    let held = HeldTickets::new(&past, &timelines, elections);
+    let held = HeldTickets::new(&past, &timelines, elections, salts);
     let violation = |(timeline, op): (&Timeline<'_>, &Op<'_>)| {
         let unless_held = |mismatch: String| require(held.explains(op), &mismatch);
         let result = match op.outcome {

@@ -7,7 +7,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use kindred_core::id::ShardId;
+use kindred_core::id::{ShardId, TicketId};
 use kindred_replica::Replica;
 use kindred_replica::audit::{self, Auditor, Start, Step};
 
@@ -15,6 +15,9 @@ use crate::world::World;
 
 pub(super) const LEASE_RULE: &str = "lease_ignored";
 pub(super) const READ_RULE: &str = "read_unconfirmed";
+
+/// For each ticket that a leader has held in memory, the salts that its QR codes have had there.
+pub type HeldSalts = BTreeMap<TicketId, BTreeSet<u64>>;
 
 enum Verdict {
     Passed,
@@ -33,6 +36,7 @@ struct State {
     verdicts: Vec<(&'static str, Verdict)>,
     /// The terms whose leader has asked to be replaced, and whether it had logged its tickets by then.
     handovers: BTreeMap<(ShardId, u64), bool>,
+    salts: HeldSalts,
 }
 
 impl Consensus {
@@ -43,8 +47,9 @@ impl Consensus {
 
 impl Auditor for Consensus {
     fn on_step(&self, node: &str, replica: &Replica, start: &Start, step: &Step<'_>) {
-        let State { leases, reads, verdicts, handovers } = &mut *self.0.borrow_mut();
+        let State { leases, reads, verdicts, handovers, salts } = &mut *self.0.borrow_mut();
         match step {
+            Step::TicketHeld(ticket) => _ = salts.entry(ticket.id).or_default().insert(ticket.reference_salt),
             Step::HandoverAbandoned => _ = handovers.insert((replica.shard(), start.term), false),
             Step::TransferRequested(leader) => {
                 handovers.entry((replica.shard(), leader.leader_id.term)).or_insert(true);
@@ -65,6 +70,10 @@ impl World {
     pub fn take_handover(&mut self, shard: ShardId, term: u64) -> bool {
         let is_forced = self.nodes.iter().any(|node| node.forced_transfers.lock().remove(&(shard, term)));
         self.checks.consensus.0.borrow_mut().handovers.remove(&(shard, term)).unwrap_or(false) && !is_forced
+    }
+
+    pub fn held_salts(&self) -> HeldSalts {
+        self.checks.consensus.0.borrow().salts.clone()
     }
 
     pub(super) fn check_consensus(&mut self) {
