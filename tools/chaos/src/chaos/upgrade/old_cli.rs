@@ -12,6 +12,7 @@ use kindred_core::id::{AccountId, SessionId, unhex};
 use kindred_recorder::driver::KnownSession;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::sync::{Mutex, MutexGuard};
 
 use super::cli::Cli;
 use crate::chaos::final_checks::await_verdict;
@@ -23,17 +24,31 @@ pub(super) struct OldCli<'a> {
     key_files: tempfile::TempDir,
     rounds: Cell<usize>,
     sessions: RefCell<Vec<KnownSession>>,
+    cluster_listings: Mutex<()>,
 }
 
 impl<'a> OldCli<'a> {
     pub(super) fn new(cli: &'a Cli, world: &'a World) -> anyhow::Result<Self> {
         let key_files = tempfile::Builder::new().prefix("kindred-keys-").tempdir()?;
-        Ok(Self { cli, world, key_files, rounds: Cell::new(0), sessions: RefCell::default() })
+        Ok(Self {
+            cli,
+            world,
+            key_files,
+            rounds: Cell::new(0),
+            sessions: RefCell::default(),
+            cluster_listings: Mutex::default(),
+        })
     }
 
     /// The number of completed rounds.
     pub(super) fn rounds(&self) -> usize {
         self.rounds.get()
+    }
+
+    /// Holds back the listings of nodes, shards and keys until the guard is dropped. A released node that has never
+    /// joined answers them from its empty state, and marks the answer as stale.
+    pub(super) async fn pause_cluster_listings(&self) -> MutexGuard<'_, ()> {
+        self.cluster_listings.lock().await
     }
 
     pub(super) async fn run(&self) -> anyhow::Result<()> {
@@ -96,6 +111,7 @@ impl Round<'_> {
 
         let shown = cli.json(nodes, &["ctl", "account", account, "show"]).await?;
         ensure!(shown["sessions"] == 2 && shown["home_region"] == self.home, "`ctl account show` printed {shown}");
+        let _unpaused = self.client.cluster_listings.lock().await;
         for (subject, key) in [("node", "nodes"), ("shard", "shards"), ("keys", "keys")] {
             let listed = cli.json(nodes, &["ctl", subject, "list"]).await?;
             ensure!(listed[key].as_array().is_some_and(|all| all.len() >= 3), "`ctl {subject} list` printed {listed}");

@@ -203,6 +203,7 @@ impl Rollout<'_, '_, '_> {
     }
 
     async fn old_binary_is_shut_out(&mut self, node: usize) -> anyhow::Result<()> {
+        let _paused = self.old_cli.pause_cluster_listings().await;
         let dir = self.node(node).dir.clone();
         std::fs::rename(dir.join("data"), dir.join("data.finalized"))?;
         let log = self.spawn_old(node)?;
