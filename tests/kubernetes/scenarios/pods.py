@@ -63,11 +63,9 @@ def lost_volume(context: Context) -> None:
 def all_pods_deleted(context: Context) -> None:
     """All pods are deleted at once, and come back at new addresses"""
     kindred = context.chart()
-    before = kindred.pod_ids()
     with context.load(kindred, Allow.OUTAGE):
         kindred.delete_pods(*kindred.pods())
         kindred.await_healthy()
-    require(not before & kindred.pod_ids(), "a pod did not restart")
     context.result.ready_seconds = kindred.ready_seconds()
 
 

@@ -99,8 +99,8 @@ enum Mode {
     ///
     /// It registers accounts named load-* and leaves them behind, so use a test cluster. It prints {"done":"start"}
     /// once faults may begin, and stops at the line `stop` on standard input, at the end of the input or at a signal.
-    /// It first continues briefly, so that every kind of operation can succeed. The last line of output is the result,
-    /// as JSON.
+    /// Before it stops, it continues briefly, so that every kind of operation can succeed. The last line of output is
+    /// the result, as JSON.
     ///
     /// To span a restore or a disaster recovery, send `checkpoint` before the backup, `pause` before the disaster and
     /// `resume` after it, each after the previous one is acknowledged, and `stop` once the cluster is back.
