@@ -5,9 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures::future::join_all;
 use kindred_client::revocations::Feed;
 use kindred_client::{RetryPolicy, request_id};
 use kindred_core::id::ShardId;
+use kindred_core::limits::PROPOSALS_QUEUED_MAX;
 use kindred_simulations::faults::Injection;
 use kindred_simulations::scenarios::owner::Owner;
 use kindred_simulations::world::{Network, Setup, World};
@@ -207,16 +209,16 @@ fn forwarded_write_leaves_a_hung_leader_once_it_is_replaced() {
     assert!(continues_without_node_1(&mut world, &writes, Duration::from_millis(1_700)));
 }
 
-/// `OVERLOADED` would raise the wrong alert, and tell the client that no other node can help.
-#[test]
-fn unlink_that_expires_while_the_quorum_is_lost_is_not_refused_as_overload() {
+/// Injects a fault at both followers, sends one unlink after each delay, and returns why each was refused.
+fn refusals_during(fault: fn(usize) -> Injection, delays_ms: Vec<u64>) -> Vec<Option<Reason>> {
     let mut run = Run::start(Setup::new(7, Network::Messages), 1);
     assert_eq!(run.world.leader(FIRST).unwrap().0, 0);
     run.step(async |client, _, owners| owners[0].link(client, client).await.map(drop));
     for node in [1, 2] {
-        run.world.inject(&Injection::Crash { node, down_ms: 6_000 }).unwrap();
+        run.world.inject(&fault(node)).unwrap();
     }
-    run.step(async |client, env, owners| {
+    let (sender, reasons) = std::sync::mpsc::channel();
+    run.step(async move |client, env, owners| {
         let patient = RetryPolicy { attempts: 1, attempt: Duration::from_secs(12), ..RetryPolicy::default() };
         let client = client.clone().with_retry_policy(patient);
         let unlink = async |after_ms| {
@@ -224,11 +226,26 @@ fn unlink_that_expires_while_the_quorum_is_lost_is_not_refused_as_overload() {
             let phone = &owners[0].phone;
             client.unlink(phone, &phone.session, request_id(env)).await.err().and_then(|error| error.reason())
         };
-        // The first may take the entry in flight.
-        let (_, queued) = tokio::join!(unlink(0), unlink(300));
-        assert_eq!(queued, Some(Reason::ShardUnavailable));
+        sender.send(join_all(delays_ms.into_iter().map(unlink)).await).unwrap();
         Ok(())
     });
+    reasons.try_recv().unwrap()
+}
+
+/// `OVERLOADED` would raise the wrong alert, and tell the client that no other node can help.
+#[test]
+fn unlink_that_expires_while_the_quorum_is_lost_is_not_refused_as_overload() {
+    // The first may take the entry in flight.
+    let reasons = refusals_during(|node| Injection::Crash { node, down_ms: 6_000 }, vec![0, 300]);
+    assert_eq!(reasons[1], Some(Reason::ShardUnavailable));
+}
+
+#[test]
+fn unlink_that_finds_the_queue_full_while_the_quorum_is_lost_is_not_refused_as_overload() {
+    let mut delays_ms = vec![100; PROPOSALS_QUEUED_MAX];
+    delays_ms.extend([0, 1_000]);
+    let reasons = refusals_during(|node| Injection::Crash { node, down_ms: 6_000 }, delays_ms);
+    assert_eq!(reasons.last(), Some(&Some(Reason::ShardUnavailable)));
 }
 
 #[test]

@@ -3,6 +3,7 @@
 //! Each shard has one entry in flight, so batches grow with load. More entries in flight would cost more CPU than the
 //! idle time that they save.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,14 +18,14 @@ use kindred_wire::shards::ShardError;
 use metrics::Histogram;
 use openraft::errors::{ClientWriteError, RaftError};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::base::types::{Data, Types};
 use crate::error::{NO_LEADER, RequestError};
 use crate::failpoints::{ANSWERED, PROPOSED};
 use crate::identity::Identity;
 use crate::raft::batching::{Batcher, Delay};
-use crate::raft::quorum_ack::leader_age_ms;
+use crate::raft::quorum_ack::lacks_quorum;
 use crate::raft::state_machine::Raft;
 use crate::raft::waves::Waves;
 use crate::state::State;
@@ -50,8 +51,8 @@ pub struct Proposer {
     proposal_seconds: Histogram,
     /// Term and monotonic time of this replica's latest proposal.
     previous: Option<(u64, u64)>,
-    /// The end of the latest proposal that took longer than an election timeout.
-    stall_ended_at: Option<Instant>,
+    /// The latest time at which an entry was seen to wait without a quorum.
+    lacked_quorum_at: Option<Instant>,
     #[cfg(kindred_mutants)]
     previous_wall_ms: Option<u64>,
 }
@@ -75,7 +76,7 @@ impl Proposer {
             entry_commands: metrics::histogram!(crate::metrics::ENTRY_COMMANDS),
             proposal_seconds: metrics::histogram!(crate::metrics::PROPOSAL_SECONDS),
             previous: None,
-            stall_ended_at: None,
+            lacked_quorum_at: None,
             #[cfg(kindred_mutants)]
             previous_wall_ms: None,
         }
@@ -91,9 +92,6 @@ impl Proposer {
             let proposed_at = Instant::now();
             self.propose(batch).await;
             commit_time = proposed_at.elapsed();
-            if commit_time >= Duration::from_millis(self.raft.config().election_timeout_max) {
-                self.stall_ended_at = Some(Instant::now());
-            }
         }
     }
 
@@ -122,7 +120,17 @@ impl Proposer {
             return;
         };
         let started_ms = self.env.clock.monotonic_ms();
-        let written = self.raft.client_write(Data(encode_entry(&entry))).await;
+        let written = {
+            let interval = Duration::from_millis(self.raft.config().election_timeout_max);
+            let mut write = pin!(self.raft.client_write(Data(encode_entry(&entry))));
+            loop {
+                match timeout(interval, &mut write).await {
+                    Ok(written) => break written,
+                    Err(_) if lacks_quorum(&self.raft) => self.lacked_quorum_at = Some(Instant::now()),
+                    Err(_) => {}
+                }
+            }
+        };
         let took_ms = self.env.clock.monotonic_ms().saturating_sub(started_ms);
         self.proposal_seconds.record(f64::from(u32::try_from(took_ms).unwrap_or(u32::MAX)) / 1_000.0);
         match written {
@@ -145,17 +153,10 @@ impl Proposer {
         }
     }
 
-    /// Why a command expired in the queue. Without a quorum the cause is not load, and the caller may fail over. The
-    /// queue is read only after the entry in flight has ended, so the quorum may be back by now.
+    /// Why a command expired in the queue. The queue is read only after the entry in flight has ended, so a lost quorum
+    /// may be back by now.
     fn expiry_error(&self, queued_at: Instant) -> ShardError {
-        let was_stalled = self.stall_ended_at.is_some_and(|ended_at| queued_at < ended_at);
-        if was_stalled
-            || leader_age_ms(&self.raft).is_none_or(|age_ms| age_ms >= self.raft.config().election_timeout_max)
-        {
-            return NO_LEADER;
-        }
-        metrics::counter!(crate::metrics::PROPOSALS_SHED).increment(1);
-        ShardError::Overloaded { retry_after_ms: 100 }
+        if self.lacked_quorum_at.is_some_and(|at| queued_at < at) { NO_LEADER } else { queue_error(&self.raft) }
     }
 
     /// Builds an entry with the leader's time and entropy; `None` on a non-leader. Elapsed time is measured from the
@@ -184,6 +185,16 @@ impl Proposer {
                 && self.identity.cluster_has_reached(ClusterVersion::ACCESS_REVOCATION),
         })
     }
+}
+
+/// Refuses a command that the queue cannot take or keep. Without a quorum the cause is not load, and the caller may
+/// fail over.
+pub(crate) fn queue_error(raft: &Raft) -> ShardError {
+    if lacks_quorum(raft) {
+        return NO_LEADER;
+    }
+    metrics::counter!(crate::metrics::PROPOSALS_SHED).increment(1);
+    ShardError::Overloaded { retry_after_ms: 100 }
 }
 
 /// Maps a failed write to the error returned for each of the entry's commands.

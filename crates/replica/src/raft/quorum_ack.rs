@@ -46,6 +46,11 @@ pub(crate) fn leader_age_ms(raft: &Raft) -> Option<u64> {
     QuorumAck::latest(raft).map(|ack| u64::try_from(ack.at.elapsed().as_millis()).unwrap_or(u64::MAX))
 }
 
+/// Whether this replica is not a leader that a quorum has acknowledged within an election timeout.
+pub(crate) fn lacks_quorum(raft: &Raft) -> bool {
+    leader_age_ms(raft).is_none_or(|age_ms| age_ms >= raft.config().election_timeout_max)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -41,7 +41,7 @@ use crate::raft::election::ElectionTimer;
 use crate::raft::freshness::Freshness;
 use crate::raft::log_store::LogStore;
 use crate::raft::network::Network;
-use crate::raft::proposer::{Proposal, Proposer};
+use crate::raft::proposer::{Proposal, Proposer, queue_error};
 use crate::raft::quorum_ack::QuorumAck;
 use crate::raft::read_index::{ReadIndex, Unconfirmed};
 use crate::raft::snapshot::SnapshotReceiver;
@@ -326,8 +326,7 @@ impl Replica {
         let delay = deferral::delay_of(self, &invocation.command);
         let proposal = Proposal { invocation, queued_at: Instant::now(), deadline, delay, reply };
         if self.proposals.try_send(proposal).is_err() {
-            metrics::counter!(crate::metrics::PROPOSALS_SHED).increment(1);
-            return Err(ShardError::Overloaded { retry_after_ms: 100 }.into());
+            return Err(queue_error(&self.raft).into());
         }
         match timeout_at(deadline + COMMIT_TIMEOUT, decided).await {
             Ok(Ok(result)) => result,
