@@ -97,11 +97,18 @@ impl<'a> HeldTickets<'a> {
         require(self.elections.iter().any(is_cause), "the ticket's shard had kept or handed over its leadership")
     }
 
-    /// Whether the call may have scanned a copy with other QR codes than the stored one. A late copy of its request
+    /// Whether the companion may have got its QR code from another copy than the stored one. A late copy of its request
     /// opens a lost ticket again under another salt, and a handover then stores that.
     fn scans_lost_copy(&self, id: &str, op: &Op<'_>) -> bool {
+        let shows_code = |open: &&&Op<'_>| {
+            matches!(open.op, Operation::Open { .. })
+                && open.done_us <= op.called_us
+                && open.answer().is_some_and(|answer| answer.ticket.as_deref() == Some(id))
+        };
         let has_other_copy = |stored: &Ticket| {
-            self.salts.get(&stored.id).is_some_and(|held| held.iter().any(|salt| *salt != stored.reference_salt))
+            let answers = self.salts.get(&stored.id).map_or(&[][..], Vec::as_slice);
+            let mut opens = self.operations.iter().filter(shows_code);
+            opens.any(|open| has_other_salt(answers, (*open).into(), stored.reference_salt))
         };
         matches!(op.op, Operation::Scan { .. })
             && self.stored(id, op.into(), When::During).flatten().any(has_other_copy)
@@ -139,5 +146,23 @@ impl<'a> HeldTickets<'a> {
 
     fn was_called(&self, span: Span, is_match: impl Fn(&Operation) -> bool) -> bool {
         self.operations.iter().any(|op| op.called_us <= span.done_us && is_match(op.op))
+    }
+}
+
+/// Whether a leader answered during `open` from a copy whose salt is not the stored one.
+fn has_other_salt(answers: &[(u64, u64)], open: Span, stored_salt: u64) -> bool {
+    answers.iter().any(|(at_us, salt)| (open.called_us..=open.done_us).contains(at_us) && *salt != stored_salt)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copy_whose_answer_was_lost_does_not_excuse_the_code_of_the_retry() {
+        let (lost, stored) = (7, 8);
+        let answers = [(15, lost), (35, stored)];
+        assert!(has_other_salt(&answers, Span { called_us: 10, done_us: 20 }, stored));
+        assert!(!has_other_salt(&answers, Span { called_us: 30, done_us: 40 }, stored));
     }
 }

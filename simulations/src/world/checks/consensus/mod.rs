@@ -16,8 +16,8 @@ use crate::world::World;
 pub(super) const LEASE_RULE: &str = "lease_ignored";
 pub(super) const READ_RULE: &str = "read_unconfirmed";
 
-/// For each ticket that a leader has held in memory, the salts that its QR codes have had there.
-pub type HeldSalts = BTreeMap<TicketId, BTreeSet<u64>>;
+/// For each ticket, the time of each answer from a leader's memory, and the salt of that copy's QR codes.
+pub type HeldSalts = BTreeMap<TicketId, Vec<(u64, u64)>>;
 
 enum Verdict {
     Passed,
@@ -37,6 +37,8 @@ struct State {
     /// The terms whose leader has asked to be replaced, and whether it had logged its tickets by then.
     handovers: BTreeMap<(ShardId, u64), bool>,
     salts: HeldSalts,
+    /// The history's clock: the time at which the current simulation step began.
+    now_us: u64,
 }
 
 impl Consensus {
@@ -47,9 +49,9 @@ impl Consensus {
 
 impl Auditor for Consensus {
     fn on_step(&self, node: &str, replica: &Replica, start: &Start, step: &Step<'_>) {
-        let State { leases, reads, verdicts, handovers, salts } = &mut *self.0.borrow_mut();
+        let State { leases, reads, verdicts, handovers, salts, now_us } = &mut *self.0.borrow_mut();
         match step {
-            Step::TicketHeld(ticket) => _ = salts.entry(ticket.id).or_default().insert(ticket.reference_salt),
+            Step::TicketHeld(ticket) => salts.entry(ticket.id).or_default().push((*now_us, ticket.reference_salt)),
             Step::HandoverAbandoned => _ = handovers.insert((replica.shard(), start.term), false),
             Step::TransferRequested(leader) => {
                 handovers.entry((replica.shard(), leader.leader_id.term)).or_insert(true);
@@ -77,6 +79,7 @@ impl World {
     }
 
     pub(super) fn check_consensus(&mut self) {
+        self.checks.consensus.0.borrow_mut().now_us = self.now_us();
         let verdicts = std::mem::take(&mut self.checks.consensus.0.borrow_mut().verdicts);
         for (rule, verdict) in verdicts {
             self.judges(rule, matches!(verdict, Verdict::Excused));
