@@ -12,7 +12,7 @@ use kindred_core::id::{AccountId, SessionId, unhex};
 use kindred_recorder::driver::KnownSession;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
-use tokio::sync::{Mutex, MutexGuard};
+use tokio::sync::Mutex;
 
 use super::cli::Cli;
 use crate::chaos::final_checks::await_verdict;
@@ -24,7 +24,8 @@ pub(super) struct OldCli<'a> {
     key_files: tempfile::TempDir,
     rounds: Cell<usize>,
     sessions: RefCell<Vec<KnownSession>>,
-    cluster_listings: Mutex<()>,
+    /// Locked while the cluster is being listed.
+    shut_out_node: Mutex<Option<usize>>,
 }
 
 impl<'a> OldCli<'a> {
@@ -36,7 +37,7 @@ impl<'a> OldCli<'a> {
             key_files,
             rounds: Cell::new(0),
             sessions: RefCell::default(),
-            cluster_listings: Mutex::default(),
+            shut_out_node: Mutex::default(),
         })
     }
 
@@ -45,10 +46,10 @@ impl<'a> OldCli<'a> {
         self.rounds.get()
     }
 
-    /// Holds back the listings of nodes, shards and keys until the guard is dropped. A released node that has never
-    /// joined answers them from its empty state, and marks the answer as stale.
-    pub(super) async fn pause_cluster_listings(&self) -> MutexGuard<'_, ()> {
-        self.cluster_listings.lock().await
+    /// Keeps the listings of nodes, shards and keys off this node. A released node that has never joined answers them
+    /// from its empty state, and marks the answer as stale. All other commands must still fail over from it.
+    pub(super) async fn set_shut_out_node(&self, node: Option<usize>) {
+        *self.shut_out_node.lock().await = node;
     }
 
     pub(super) async fn run(&self) -> anyhow::Result<()> {
@@ -111,9 +112,10 @@ impl Round<'_> {
 
         let shown = cli.json(nodes, &["ctl", "account", account, "show"]).await?;
         ensure!(shown["sessions"] == 2 && shown["home_region"] == self.home, "`ctl account show` printed {shown}");
-        let _unpaused = self.client.cluster_listings.lock().await;
+        let shut_out = self.client.shut_out_node.lock().await;
+        let members: Vec<_> = nodes.iter().copied().filter(|node| Some(*node) != *shut_out).collect();
         for (subject, key) in [("node", "nodes"), ("shard", "shards"), ("keys", "keys")] {
-            let listed = cli.json(nodes, &["ctl", subject, "list"]).await?;
+            let listed = cli.json(&members, &["ctl", subject, "list"]).await?;
             ensure!(listed[key].as_array().is_some_and(|all| all.len() >= 3), "`ctl {subject} list` printed {listed}");
         }
         Ok(())

@@ -203,7 +203,7 @@ impl Rollout<'_, '_, '_> {
     }
 
     async fn old_binary_is_shut_out(&mut self, node: usize) -> anyhow::Result<()> {
-        let _paused = self.old_cli.pause_cluster_listings().await;
+        self.old_cli.set_shut_out_node(Some(node)).await;
         let dir = self.node(node).dir.clone();
         std::fs::rename(dir.join("data"), dir.join("data.finalized"))?;
         let log = self.spawn_old(node)?;
@@ -219,6 +219,7 @@ impl Rollout<'_, '_, '_> {
         })
         .await?;
         process.kill();
+        self.old_cli.set_shut_out_node(None).await;
         std::fs::remove_dir_all(dir.join("data"))?;
         Ok(std::fs::rename(dir.join("data.finalized"), dir.join("data"))?)
     }
