@@ -138,6 +138,10 @@ impl FaultAnnouncer {
 
     /// Forgets the ended fault that was seen longest ago, if its record is long gone or its place is needed. The wall
     /// clock has no say, because one that jumps would make a listed fault new again.
+    ///
+    /// From then on only `since_ms` keeps the fault from being new, so it starts again if it is still listed when the
+    /// wall clock goes back beyond its last sighting. A mark that never fell would be worse: one record from a clock
+    /// that is far ahead would hide every short fault until that time.
     fn forget_ended(&mut self, now: Now) {
         let Announcements { since_ms, faults } = &mut self.announced;
         let ended = faults.iter().filter(|(_, told)| told.open.is_none());
