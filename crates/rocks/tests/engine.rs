@@ -175,6 +175,45 @@ fn deleted_wal_fails_open() {
 }
 
 /// Runs again in a mount namespace of its own, where the directory in `SMALL_DISK` is a tmpfs.
+/// A store of 1,000 entries as a crash during a flush leaves it: the MANIFEST lists log files that are closed and synced.
+fn store_with_unfinished_flush() -> TempDir {
+    let directory = populated_store(0, false);
+    let mut options = rocksdb::Options::default();
+    options.set_track_and_verify_wals_in_manifest(true);
+    // Memtables fill, but never enough of them to start a flush.
+    options.set_write_buffer_size(64 * 1024);
+    options.set_max_write_buffer_number(64);
+    options.set_min_write_buffer_number_to_merge(32);
+    let columns = Column::ALL.map(|column| (column.name(), options.clone()));
+    let db = rocksdb::DB::open_cf_with_opts(&options, directory.path(), columns).unwrap();
+    for n in 0..1_000_u32 {
+        db.put_cf(db.cf_handle(Column::Log.name()).unwrap(), n.to_be_bytes(), [7; 200]).unwrap();
+    }
+    db.flush_wal(true).unwrap();
+    directory
+}
+
+#[test]
+fn store_opens_whole_after_a_crash_during_a_flush() {
+    let directory = store_with_unfinished_flush();
+    assert_eq!(count(&RocksEngine::open_read_only(directory.path()).unwrap().unwrap()), 1_000);
+    assert_eq!(count(&RocksEngine::open(directory.path()).unwrap()), 1_000);
+}
+
+#[test]
+fn wal_that_is_lost_during_a_flush_fails_open() {
+    for position in 0..3 {
+        let directory = store_with_unfinished_flush();
+        let files = fs::read_dir(directory.path()).unwrap().map(|file| file.unwrap().path());
+        let is_written = |path: &PathBuf| fs::metadata(path).unwrap().len() > 0;
+        let mut logs: Vec<_> =
+            files.filter(|it| it.extension().is_some_and(|it| it == "log") && is_written(it)).collect();
+        logs.sort();
+        fs::remove_file(&logs[position]).unwrap();
+        expect_corrupt(directory.path());
+    }
+}
+
 #[test]
 fn full_disk_leaves_no_gap() {
     let Some(disk) = std::env::var_os("SMALL_DISK").map(PathBuf::from) else {

@@ -45,13 +45,17 @@ pub(crate) fn check(directory: &Path) -> Result<(), Error> {
 
 /// Returns the number of the oldest log file that is still needed, and the last sequence number in the MANIFEST.
 fn read_manifest(directory: &Path) -> Result<(u64, u64), Error> {
+    let options = options::database()?;
     // RocksDB has no call that reads only the MANIFEST. Point it at a directory that exists and has no logs to replay.
-    let mut options = options::database()?;
-    options.set_wal_dir("/dev");
-    options.set_track_and_verify_wals_in_manifest(false);
+    let mut without_logs = options.clone();
+    without_logs.set_wal_dir("/dev");
     // A crash during the first start can leave a store without some of its column families.
     let columns = DB::list_cf(&options, directory).map_err(from_rocksdb)?;
-    let db = DB::open_cf_for_read_only(&options, directory, columns, false).map_err(from_rocksdb)?;
+    let open = |options| DB::open_cf_for_read_only(options, directory, &columns, false);
+    // During a flush the MANIFEST lists the oldest logs, and RocksDB insists on them. The sequence number is then that
+    // of the replayed logs, which is enough, because RocksDB has checked that they begin in the right place. Turning
+    // off `track_and_verify_wals_in_manifest` instead would make RocksDB 11.8 dereference a null pointer.
+    let db = open(&without_logs).or_else(|_| open(&options)).map_err(from_rocksdb)?;
     let first_live_file = db.property_int_value("rocksdb.min-log-number-to-keep").map_err(from_rocksdb)?;
     Ok((first_live_file.unwrap_or_default(), db.latest_sequence_number()))
 }
