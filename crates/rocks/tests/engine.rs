@@ -174,8 +174,7 @@ fn deleted_wal_fails_open() {
     assert!(expect_corrupt(directory.path()).contains("write-ahead log (*.log) is missing"));
 }
 
-/// Runs again in a mount namespace of its own, where the directory in `SMALL_DISK` is a tmpfs.
-/// A store of 1,000 entries as a crash during a flush leaves it: the MANIFEST lists log files that are closed and synced.
+/// A store of 1,000 entries as a crash during a flush leaves it: the MANIFEST lists closed, synced log files.
 fn store_with_unfinished_flush() -> TempDir {
     let directory = populated_store(0, false);
     let mut options = rocksdb::Options::default();
@@ -202,18 +201,24 @@ fn store_opens_whole_after_a_crash_during_a_flush() {
 
 #[test]
 fn wal_that_is_lost_during_a_flush_fails_open() {
-    for position in 0..3 {
+    let losses: [fn(&Path, usize) -> std::io::Result<()>; 3] = [
+        |log, _| fs::remove_file(log),
+        |log, len| fs::write(log, &fs::read(log)?[..len / 2]),
+        |log, len| fs::write(log, vec![0; len]),
+    ];
+    for (position, lose) in (0..2).flat_map(|position| losses.map(|lose| (position, lose))) {
         let directory = store_with_unfinished_flush();
         let files = fs::read_dir(directory.path()).unwrap().map(|file| file.unwrap().path());
         let is_written = |path: &PathBuf| fs::metadata(path).unwrap().len() > 0;
         let mut logs: Vec<_> =
             files.filter(|it| it.extension().is_some_and(|it| it == "log") && is_written(it)).collect();
         logs.sort();
-        fs::remove_file(&logs[position]).unwrap();
+        lose(&logs[position], fs::read(&logs[position]).unwrap().len()).unwrap();
         expect_corrupt(directory.path());
     }
 }
 
+/// Runs again in a mount namespace of its own, where the directory in `SMALL_DISK` is a tmpfs.
 #[test]
 fn full_disk_leaves_no_gap() {
     let Some(disk) = std::env::var_os("SMALL_DISK").map(PathBuf::from) else {

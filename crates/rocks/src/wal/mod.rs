@@ -9,10 +9,11 @@ mod records;
 
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use kindred_store::engine::Error;
-use rocksdb::DB;
+use rocksdb::{DB, ErrorKind};
 
 use crate::error::{from_io, from_rocksdb};
 use crate::options;
@@ -26,12 +27,16 @@ pub(crate) fn check(directory: &Path) -> Result<(), Error> {
     if live_files.is_empty() && first_live_file > 0 {
         return Err(Error::Corrupt(format!("the write-ahead log (*.log) is missing from {}", directory.display())));
     }
+    if last_sequence.is_none() {
+        check_oldest_is_not_zeroed(live_files.values())?;
+    }
     let mut next = None;
     for path in live_files.values() {
         let mut gap = None;
         let scanned = records::scan(File::open(path).map_err(from_io)?, |batch| {
             // The MANIFEST's sequence number can be ahead of the last flush, but never behind it.
-            let expected = next.replace(batch.end).unwrap_or((last_sequence + 1).min(batch.start));
+            let first = last_sequence.map_or(batch.start, |last| (last + 1).min(batch.start));
+            let expected = next.replace(batch.end).unwrap_or(first);
             if batch.start != expected && gap.is_none() {
                 gap = Some(format!("a gap in the write-ahead log (write {} where {expected} should be)", batch.start));
             }
@@ -44,7 +49,10 @@ pub(crate) fn check(directory: &Path) -> Result<(), Error> {
 }
 
 /// Returns the number of the oldest log file that is still needed, and the last sequence number in the MANIFEST.
-fn read_manifest(directory: &Path) -> Result<(u64, u64), Error> {
+///
+/// During a flush the MANIFEST lists the oldest logs with their synced sizes. RocksDB then checks both and replays the
+/// logs, which hides the sequence number.
+fn read_manifest(directory: &Path) -> Result<(u64, Option<u64>), Error> {
     let options = options::database()?;
     // RocksDB has no call that reads only the MANIFEST. Point it at a directory that exists and has no logs to replay.
     let mut without_logs = options.clone();
@@ -52,12 +60,32 @@ fn read_manifest(directory: &Path) -> Result<(u64, u64), Error> {
     // A crash during the first start can leave a store without some of its column families.
     let columns = DB::list_cf(&options, directory).map_err(from_rocksdb)?;
     let open = |options| DB::open_cf_for_read_only(options, directory, &columns, false);
-    // During a flush the MANIFEST lists the oldest logs, and RocksDB insists on them. The sequence number is then that
-    // of the replayed logs, which is enough, because RocksDB has checked that they begin in the right place. Turning
-    // off `track_and_verify_wals_in_manifest` instead would make RocksDB 11.8 dereference a null pointer.
-    let db = open(&without_logs).or_else(|_| open(&options)).map_err(from_rocksdb)?;
+    let (db, last_sequence) = match open(&without_logs) {
+        Ok(db) => {
+            let last_sequence = db.latest_sequence_number();
+            (db, Some(last_sequence))
+        }
+        // Turning off `track_and_verify_wals_in_manifest` instead would make RocksDB 11.8 dereference a null pointer.
+        Err(error) if error.kind() == ErrorKind::Corruption => (open(&options).map_err(from_rocksdb)?, None),
+        Err(error) => return Err(from_rocksdb(error)),
+    };
     let first_live_file = db.property_int_value("rocksdb.min-log-number-to-keep").map_err(from_rocksdb)?;
-    Ok((first_live_file.unwrap_or_default(), db.latest_sequence_number()))
+    Ok((first_live_file.unwrap_or_default(), last_sequence))
+}
+
+/// The oldest log with any content has been synced, so zeros at its start stand for lost writes. RocksDB skips them.
+fn check_oldest_is_not_zeroed<'a>(logs: impl Iterator<Item = &'a PathBuf>) -> Result<(), Error> {
+    for path in logs {
+        let mut start = Vec::new();
+        File::open(path).and_then(|file| file.take(records::HEADER as u64).read_to_end(&mut start)).map_err(from_io)?;
+        if start.iter().any(|byte| *byte != 0) {
+            break;
+        }
+        if !start.is_empty() {
+            return Err(Error::Corrupt(format!("zeros in place of synced writes in {}", path.display())));
+        }
+    }
+    Ok(())
 }
 
 /// The log files, by number.

@@ -12,7 +12,7 @@ use std::io::Read as _;
 use std::ops::Range;
 
 const BLOCK: usize = 32 * 1024;
-const HEADER: usize = 7;
+pub(super) const HEADER: usize = 7;
 
 /// A write batch starts with its first sequence number (8) and its number of writes (4), both little-endian.
 const BATCH_HEADER: usize = 12;
