@@ -112,9 +112,14 @@ impl LogWriter {
     /// Writes `batch` and waits until it is durable. An empty batch only waits for earlier ones, which serves as a
     /// liveness check. Dropping the future does not cancel the write.
     pub async fn write(&self, batch: Batch) -> Result<(), Error> {
+        self.start_write(batch).await
+    }
+
+    /// Like [`Self::write`], but queues `batch` at once, so that the caller can do so under a lock.
+    pub fn start_write(&self, batch: Batch) -> impl Future<Output = Result<(), Error>> + use<> {
         let (sender, receiver) = oneshot::channel();
         self.submit(batch, Box::new(move |result| drop(sender.send(result))));
-        receiver.await.unwrap_or_else(|_| Err(stopped()))
+        async { receiver.await.unwrap_or_else(|_| Err(stopped())) }
     }
 
     pub fn stats(&self) -> Stats {

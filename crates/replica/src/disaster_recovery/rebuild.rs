@@ -24,9 +24,10 @@ use crate::disaster_recovery::{Progress, RecoveryReport, ReplicaInfo, ShardSourc
 use crate::error::Error;
 use crate::identity::incarnation::{Incarnation, Incarnations};
 use crate::identity::{StoredIdentity, random_id};
+use crate::state::generations::delete_other_generations;
 use crate::state::meta::read_meta;
 use crate::state::stored::single_voter_batch;
-use crate::state::{AppliedMeta, FIRST_GENERATION, delete_other_generations};
+use crate::state::{AppliedMeta, FIRST_GENERATION};
 
 const PAGE_RECORDS: usize = 256;
 /// Accounts per page. This many commands fit in one entry.

@@ -154,9 +154,10 @@ impl Lifecycle {
         let hosted = self.running.remove(shard);
         self.replica_reports.remove_replica(shard);
         if let Some(hosted) = hosted {
-            hosted.replica.state.retire();
+            let queued_writes = hosted.replica.state.retire();
             hosted.tasks.abort();
             hosted.replica.stop().await;
+            queued_writes.await;
         }
     }
 

@@ -1,8 +1,9 @@
-//! A replica's applied state: consistent reads, commits, snapshot staging and change notifications.
+//! A replica's applied state: consistent reads, commits and change notifications.
 
 pub mod cache;
 pub(crate) mod change_log;
 pub(crate) mod checksum;
+pub(crate) mod generations;
 pub mod health;
 pub(crate) mod held_tickets;
 pub(crate) mod meta;
@@ -28,8 +29,8 @@ use kindred_core::model::Ticket;
 use kindred_core::mutant;
 use kindred_core::state_machine::outcome::Aggregate;
 use kindred_core::state_machine::state::{Change, Key, Record, Shard};
-use kindred_store::engine::{Batch, Column, Durability, Engine, Read, Write};
-use kindred_store::keys::{self, MetaKey};
+use kindred_store::engine::{Batch, Durability, Engine, Read, Write};
+use kindred_store::keys::MetaKey;
 use kindred_store::log_writer::LogWriter;
 use kindred_store::state::{StateView, writes};
 use kindred_wire::routing::health::ObserverSlot;
@@ -43,6 +44,7 @@ use crate::failpoints::LinkFailpoints;
 use crate::state::cache::{CachedView, Namespace, RecordCache};
 use crate::state::change_log::ChangeLog;
 use crate::state::checksum::Checksums;
+use crate::state::generations::delete_other_generations;
 use crate::state::health::Health;
 use crate::state::held_tickets::HeldTickets;
 use crate::state::meta::{put_meta, read_meta};
@@ -69,7 +71,7 @@ pub struct State {
     write_tap: WriteTap,
     release_tap: ReleaseTap,
     pub(crate) checksums: Checksums,
-    /// The next generation for staging a snapshot. Never reused within a process.
+    /// The next generation for staging a snapshot. A reopened replica starts again after its live one.
     next_generation: Mutex<u32>,
     #[cfg(kindred_mutants)]
     late_label: crate::mutants::LateLabel,
@@ -232,12 +234,14 @@ impl State {
         self.change_log.reset(self.applied_index());
     }
 
-    /// Waits for any write in progress and blocks all further writes.
-    pub fn retire(&self) {
+    /// Blocks all further writes at once. The result is ready when the queued ones have ended, and only then may the
+    /// shard be opened again: opening deletes a staged snapshot that a queued write could still make live.
+    pub fn retire(&self) -> impl Future<Output = ()> + '_ {
         let guard = self.live.write();
         self.context.health.retire();
         drop(guard);
         self.wake_watchers();
+        self.wait_for_log_writes()
     }
 
     pub fn health(&self) -> &Arc<Health> {
@@ -314,64 +318,6 @@ impl State {
         mutant! { if let Some(read) = late { return Ok(StateSnapshot { read, applied, membership, generation }) } }
         Ok(StateSnapshot { read: self.context.engine.snapshot()?, applied, membership, generation })
     }
-
-    /// Allocates a generation for staging a snapshot.
-    pub fn stage(&self) -> u32 {
-        let mut next = self.next_generation.lock();
-        let generation = *next;
-        *next += 1;
-        generation
-    }
-
-    /// Adds key-value pairs, without the key prefix, to a staged generation.
-    pub fn stage_pairs(&self, generation: u32, pairs: Vec<(Bytes, Bytes)>) -> Result<(), Error> {
-        self.context.health.check()?;
-        let (prefix, _) = keys::state_range(self.shard, generation);
-        let put = |(key, value): (Bytes, Bytes)| Write::Put(Column::State, [&prefix[..], &key[..]].concat(), value);
-        Ok(self.context.engine.commit(pairs.into_iter().map(put).collect(), Durability::Buffered)?)
-    }
-
-    /// Deletes an abandoned staged generation.
-    pub fn unstage(&self, generation: u32) -> Result<(), Error> {
-        let (first, last) = keys::state_range(self.shard, generation);
-        Ok(self.context.engine.commit(vec![Write::DeleteRange(Column::State, first, last)], Durability::Buffered)?)
-    }
-
-    /// Durably makes a staged generation live and deletes all others.
-    pub async fn install(
-        &self,
-        generation: u32,
-        applied: Option<LogId>,
-        membership: StoredMembership,
-    ) -> Result<(), Error> {
-        self.context.health.check()?;
-        let Shard { time_ms, suspended_accounts, .. } =
-            load_shard(StateView::new(self.context.engine.as_ref(), self.shard, generation), &self.context.shard_map)?;
-        let record = AppliedMeta { generation, applied, membership: membership.clone() };
-        // Use the log writer, which terminates the node if a sync fails. Readers see the old state until the switch.
-        self.context.log_writer.write(vec![put_meta(self.shard, MetaKey::Applied, &record)]).await?;
-        {
-            let mut live = self.live.write();
-            let seen_at_ms = self.context.env.clock.monotonic_ms();
-            let namespace = self.context.records.new_namespace();
-            mutant!(let namespace = crate::mutants::keep_cache_namespace(live.namespace, namespace));
-            let timer_floor = TimerFloor::default();
-            *live = LiveState { generation, applied, membership, time_ms, seen_at_ms, namespace, timer_floor };
-            self.write_tap.invalidate();
-            self.has_suspensions.store(suspended_accounts > 0, Ordering::Relaxed);
-            self.context.engine.commit(delete_other_generations(self.shard, generation), Durability::Buffered)?;
-        }
-        self.wake_watchers();
-        self.effects.send_modify(|n| *n += 1);
-        Ok(())
-    }
-}
-
-pub(crate) fn delete_other_generations(shard: ShardId, generation: u32) -> Batch {
-    let (first, _) = keys::state_range(shard, 0);
-    let (from, to) = keys::state_range(shard, generation);
-    let (_, last) = keys::state_range(shard, u32::MAX);
-    vec![Write::DeleteRange(Column::State, first, from), Write::DeleteRange(Column::State, to, last)]
 }
 
 pub struct StateSnapshot {

@@ -5,5 +5,6 @@ mod apply;
 mod fuzz_backups;
 mod read_index;
 mod retention;
+mod snapshots;
 mod storage;
 mod support;

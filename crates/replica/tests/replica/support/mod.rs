@@ -37,17 +37,23 @@ pub fn env() -> Env {
 /// Opens a log store and state machine on `engine`. Must be called inside a tokio runtime.
 pub fn store(engine: Arc<dyn Engine>) -> (LogStore, StateMachine) {
     let writer = LogWriter::run_task(engine.clone());
-    let context = || StorageContext {
+    let log = LogStore::open(context(engine.clone(), writer.clone()), SHARD).unwrap();
+    (log.clone(), StateMachine::new(Arc::new(state(engine, writer)), log))
+}
+
+pub fn state(engine: Arc<dyn Engine>, writer: LogWriter) -> State {
+    State::open(context(engine, writer), SHARD, RegionIndex(0)).unwrap()
+}
+
+fn context(engine: Arc<dyn Engine>, log_writer: LogWriter) -> StorageContext {
+    StorageContext {
         shard_map: kindred_replica::SharedShardMap::new(kindred_core::cluster::shard_map::ShardMap::initial(&[], 1)),
-        engine: engine.clone(),
-        log_writer: writer.clone(),
+        engine,
+        log_writer,
         env: env(),
         health: Arc::default(),
         records: Arc::default(),
         failpoints: Default::default(),
         observer: Arc::default(),
-    };
-    let log = LogStore::open(context(), SHARD).unwrap();
-    let state = Arc::new(State::open(context(), SHARD, RegionIndex(0)).unwrap());
-    (log.clone(), StateMachine::new(state, log))
+    }
 }
