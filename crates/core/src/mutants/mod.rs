@@ -218,6 +218,7 @@ pub const ALL: &[&str] = &[
     "stranger-spends-budget",
     "failure-spends-budget",
     "started-pairing-shed",
+    "listing-overtakes-pairing",
     "credit-never-returns",
     "rollback-ends-sessions",
     "scan-reports-own-context",

@@ -256,7 +256,9 @@ impl Admission {
         account: &AccountId,
         likely: Option<ShardId>,
     ) -> Result<Option<Permit<'_>>, Failure> {
-        self.admit_read(Priority::Listing, account, None, likely).await
+        let priority = Priority::Listing;
+        mutant!(let priority = crate::mutants::promote_listing(priority));
+        self.admit_read(priority, account, None, likely).await
     }
 
     async fn admit_read(

@@ -57,6 +57,11 @@ pub(crate) fn demote_step(priority: Priority) -> Priority {
     if mutants::is("started-pairing-shed") { Priority::Listing } else { priority }
 }
 
+/// Listings overtake new pairings.
+pub(crate) fn promote_listing(priority: Priority) -> Priority {
+    if mutants::is("listing-overtakes-pairing") { Priority::Renew } else { priority }
+}
+
 /// A refused ticket is opened anyway. This first step skips the refusal's delay.
 pub(crate) fn refuse_open_at_once(entered: &Result<Permit<'_>, Refusal>) -> Result<(), Failure> {
     match entered {

@@ -45,15 +45,18 @@ enum Class {
     Listing,
 }
 
+/// The time in ms during which every class sends calls.
+const SHARED_MS: u64 = 1_000;
+
 /// Each class with its number of calls, and the time in ms over which it sends them. The new pairings last longest, so
 /// that the others meet a full queue for as long as they wait.
 const CALLS: [(Class, u32, u64); 6] = [
-    (Class::Validate, 8, 1_000),
-    (Class::Unlink, 8, 1_000),
-    (Class::Renew, 8, 1_000),
-    (Class::InProgress, CANCELLATIONS, 1_000),
-    (Class::NewPairing, 500, 2_000),
-    (Class::Listing, 16, 1_000),
+    (Class::Validate, 8, SHARED_MS),
+    (Class::Unlink, 8, SHARED_MS),
+    (Class::Renew, 8, SHARED_MS),
+    (Class::InProgress, CANCELLATIONS, SHARED_MS),
+    (Class::NewPairing, 500, 2 * SHARED_MS),
+    (Class::Listing, 16, SHARED_MS),
 ];
 
 /// The shares of a class's calls. The others failed for another reason.
@@ -62,8 +65,50 @@ struct Shares {
     class: Class,
     served: f64,
     shed: f64,
+    /// Like `shed`, but only of the calls sent within [`SHARED_MS`] if many of those failed, as during an election.
+    /// Calls that fail form no queue, so the later ones then met a queue that no other class met.
+    comparable_shed: f64,
     /// Refused by an incident's throttle.
     throttled: f64,
+}
+
+impl Shares {
+    /// `results` are those of calls that were sent at equal intervals over `duration`, in that order.
+    fn of(class: Class, results: &[Outcome], duration: Duration) -> Self {
+        let share = |of: &[Outcome], outcome| of.iter().filter(|it| **it == outcome).count() as f64 / of.len() as f64;
+        let early = &results[..(results.len() * SHARED_MS as usize / duration.as_millis() as usize).min(results.len())];
+        let comparable = if share(early, Outcome::Failed) > TOLERANCE { early } else { results };
+        Self {
+            class,
+            served: share(results, Outcome::Served),
+            shed: share(results, Outcome::Shed),
+            comparable_shed: share(comparable, Outcome::Shed),
+            throttled: share(results, Outcome::Throttled),
+        }
+    }
+
+    fn has_overtaken(&self, higher: &Self) -> bool {
+        higher.comparable_shed + self.served > 1.0 + TOLERANCE
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Served,
+    Shed,
+    Throttled,
+    Failed,
+}
+
+impl Outcome {
+    fn of(result: Result<(), Error>) -> Self {
+        let Err(error) = result else { return Self::Served };
+        match throttle(&error).and_then(|it| it.scope).as_deref() {
+            Some("shard" | "node") => Self::Shed,
+            Some("incident") => Self::Throttled,
+            _ => Self::Failed,
+        }
+    }
 }
 
 /// An account and at least one ticket in the node's own region.
@@ -103,7 +148,7 @@ pub(super) async fn run(clients: &Clients, spec: &WorkloadSpec) -> DrillResult {
         let is_protected =
             higher.class <= Class::Renew || (higher.class == Class::InProgress && higher.shed > TOLERANCE);
         let is_judged = clients.run_state.judges(SHED_OUT_OF_ORDER, !is_comparable && !is_protected);
-        if is_protected || (is_judged && all[rank + 1..].iter().any(|it| higher.shed + it.served > 1.0 + TOLERANCE)) {
+        if is_protected || (is_judged && all[rank + 1..].iter().any(|lower| lower.has_overtaken(higher))) {
             return Err(format!("{} shed {:?} out of order: {all:?}", overload.caller.node, higher.class));
         }
         match higher.class {
@@ -161,16 +206,9 @@ impl<'a> Overload<'a> {
     async fn send(&self, class: Class, calls: u32, duration: Duration) -> Shares {
         let results = join_all((0..calls).map(async |number| {
             sleep(duration * number / calls).await;
-            Box::pin(self.call(class, number)).await
+            Outcome::of(Box::pin(self.call(class, number)).await)
         }));
-        let results = results.await;
-        let share = |count: usize| count as f64 / f64::from(calls);
-        let refused_by = |scopes: &[&str]| {
-            let found = results.iter().filter_map(|result| throttle(result.as_ref().err()?)?.scope);
-            share(found.filter(|scope| scopes.contains(&scope.as_str())).count())
-        };
-        let served = share(results.iter().filter(|result| result.is_ok()).count());
-        Shares { class, served, shed: refused_by(&["shard", "node"]), throttled: refused_by(&["incident"]) }
+        Shares::of(class, &results.await, duration)
     }
 
     /// Every unlink is a write, also after the first has succeeded.
@@ -197,4 +235,22 @@ impl<'a> Overload<'a> {
 
 fn requester() -> Requester {
     Requester { device: device_info("web", "crowd"), location: "somewhere".into() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn served_listings_have_overtaken(pairings: [Outcome; 2]) -> bool {
+        let shared = Duration::from_millis(SHARED_MS);
+        let listings = Shares::of(Class::Listing, &[Outcome::Served; 4], shared);
+        listings.has_overtaken(&Shares::of(Class::NewPairing, &pairings, 2 * shared))
+    }
+
+    #[test]
+    fn queue_that_forms_after_an_outage_is_not_compared_with_earlier_calls() {
+        assert!(served_listings_have_overtaken([Outcome::Served, Outcome::Shed]));
+        assert!(served_listings_have_overtaken([Outcome::Shed, Outcome::Served]));
+        assert!(!served_listings_have_overtaken([Outcome::Failed, Outcome::Shed]));
+    }
 }
