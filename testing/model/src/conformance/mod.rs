@@ -17,6 +17,7 @@ mod command_names;
 mod difference;
 mod duties;
 mod event_log;
+mod fences;
 mod owners;
 mod rebuild;
 mod times;
@@ -40,6 +41,7 @@ pub use self::command_names::{COMMAND_NAMES, command_name};
 use self::difference::require_equal;
 pub use self::event_log::event_batches;
 use self::event_log::{EntryEvents, Retentions};
+use self::fences::Fences;
 pub use self::rebuild::Source;
 use self::times::{Shift, Times as _};
 use crate::spec::{self, Model, Step, Subject};
@@ -98,6 +100,7 @@ pub struct Conformance {
     move_requests: BTreeSet<RequestId>,
     history: BTreeMap<Subject, Vec<Version>>,
     retentions: Retentions,
+    fences: Fences,
 }
 
 impl Conformance {

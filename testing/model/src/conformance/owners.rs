@@ -33,8 +33,10 @@ impl Conformance {
             }
         }
         self.shards.insert(at.shard, real);
+        self.fences.end_all(at);
         for subject in subjects {
             let here = access(&self.shards[&at.shard].memory, &subject);
+            self.fences.note(at, &subject, here);
             let found = match here {
                 Access::None => State::of(&Model::default(), &subject),
                 _ => self.read(at.shard, &subject),
@@ -91,6 +93,7 @@ impl Conformance {
         let RealShard { region, memory } = &self.shards[&at.shard];
         let region = *region;
         let here = access(memory, subject);
+        self.fences.note(at, subject, here);
         let now_ms = self.now_ms(at.shard);
         let owner = self.owners.get(subject).copied().filter(|owner| *owner == at.shard || expected.exists());
         match (owner, here) {

@@ -83,6 +83,11 @@ impl Cluster {
         self.is_compact && self.has_events
     }
 
+    /// Its times are the number of entries so far.
+    pub fn conformance(&self) -> &Conformance {
+        &self.conformance
+    }
+
     pub fn memory(&self, shard: ShardId) -> &Memory {
         &self.conformance.shard(shard).unwrap().memory
     }

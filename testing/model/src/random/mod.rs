@@ -8,7 +8,7 @@ mod commands;
 
 use std::collections::BTreeSet;
 
-use self::cluster::Cluster;
+pub use self::cluster::Cluster;
 
 const COMMANDS: usize = 900;
 

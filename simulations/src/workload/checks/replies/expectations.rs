@@ -10,9 +10,6 @@ use super::RULE;
 use super::past::{Past, Span, When};
 use crate::summary::Violation;
 
-/// Bound on how long before and after the change of its home an account is in the middle of a migration.
-const MIGRATION_US: u64 = 30_000_000;
-
 pub struct Expectation {
     pub span: Span,
     /// The call and its reply.
@@ -73,16 +70,13 @@ impl Expectation {
 
 impl Listing {
     fn check(&self, past: &Past<'_>, id: &AccountId, span: Span) -> Option<String> {
-        let homes = |span: Span| -> BTreeSet<Option<RegionIndex>> {
-            let home = |state: Option<&State>| match state {
-                Some(State::Account(account)) if account.status == Status::Live => Some(account.home),
-                _ => None,
-            };
-            past.states(&Subject::Account(id.clone()), span, When::During).into_iter().map(home).collect()
+        let home = |state: Option<&State>| match state {
+            Some(State::Account(account)) if account.status == Status::Live => Some(account.home),
+            _ => None,
         };
-        let around =
-            Span { called_us: span.called_us.saturating_sub(MIGRATION_US), done_us: span.done_us + MIGRATION_US };
-        if self.is_by_region && homes(around).into_iter().flatten().count() > 1 {
+        let subject = Subject::Account(id.clone());
+        let homes: BTreeSet<_> = past.states(&subject, span, When::During).into_iter().map(home).collect();
+        if self.is_by_region && (homes.iter().flatten().count() > 1 || past.was_fenced(&subject, span)) {
             return None;
         }
         let is_selected = |home: &Option<RegionIndex>| {
@@ -90,9 +84,47 @@ impl Listing {
                 && home.is_some()
                 && self.region.is_none_or(|it| *home == Some(it))
         };
-        let homes = homes(span);
         let allowed = usize::from(homes.iter().all(is_selected))..=usize::from(homes.iter().any(is_selected));
         let times = self.ids.iter().filter(|listed| *listed == id).count();
         (!allowed.contains(&times)).then(|| format!("it has account {id} {times} times instead of {allowed:?}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kindred_core::id::ShardId;
+    use kindred_core::state_machine::state::Key;
+    use kindred_model::random::Cluster;
+
+    use super::*;
+
+    fn copies(cluster: &Cluster, id: &AccountId) -> usize {
+        let holds = |shard: &ShardId| cluster.memory(*shard).records.contains_key(&Key::Account(id.clone()));
+        [ShardId(100), ShardId(200)].into_iter().filter(holds).count()
+    }
+
+    /// Judges an export that has the account twice, and that runs an hour after the last entry.
+    fn check_repetition(cluster: &Cluster, id: &AccountId) -> Option<String> {
+        let listing = Listing { ids: vec![id.clone(); 2], is_by_region: true, ..Listing::default() };
+        let span = Span { called_us: 3_600_000_000, done_us: 3_601_000_000 };
+        listing.check(&Past::new(&[(0, cluster.conformance())]), id, span)
+    }
+
+    #[test]
+    fn export_may_repeat_an_account_until_its_former_region_releases_it() {
+        let mut cluster = Cluster::new(1);
+        let with_two_copies = (0..100_000).find_map(|_| {
+            cluster.step().unwrap();
+            let incarnations = [(0, cluster.conformance())];
+            Past::new(&incarnations).account_ids().into_iter().find(|id| copies(&cluster, id) == 2).cloned()
+        });
+        let id = with_two_copies.unwrap();
+        assert_eq!(check_repetition(&cluster, &id), None);
+        for _ in 0..100_000 {
+            if copies(&cluster, &id) == 2 {
+                cluster.step().unwrap();
+            }
+        }
+        assert!(check_repetition(&cluster, &id).unwrap().contains("2 times"));
     }
 }

@@ -76,6 +76,13 @@ impl<'a> Past<'a> {
         })
     }
 
+    /// Whether a shard held a fenced copy of the subject between the call and the return.
+    pub fn was_fenced(&self, subject: &Subject, op: Span) -> bool {
+        let ends_us = self.incarnations.iter().skip(1).map(|(began_us, _)| *began_us).chain([u64::MAX]);
+        let mut current = self.incarnations.iter().zip(ends_us).filter(|(_, end_us)| op.called_us <= *end_us);
+        current.any(|((_, model), _)| model.was_fenced(subject, op.called_us, op.done_us))
+    }
+
     /// Times are those of simulation steps, so a state counts as current in the steps in which it begins and ends.
     pub fn states(&self, subject: &Subject, op: Span, when: When) -> Vec<Option<&'a State>> {
         let mut states = Vec::new();
