@@ -14,6 +14,7 @@ pub(crate) mod supervisor;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::disaster_recovery::incarnation;
@@ -51,6 +52,8 @@ pub(crate) struct Lifecycle {
     tasks: Arc<ReplicaTasks>,
     /// Serializes opening, so that a shard never gets two replica ids on this node.
     open_lock: tokio::sync::Mutex<()>,
+    /// Until a replica has been closed, opening need not wait for the log writer, which keeps a node's start fast.
+    has_closed_any: AtomicBool,
 }
 
 impl Lifecycle {
@@ -72,6 +75,7 @@ impl Lifecycle {
             factory,
             tasks: Arc::new(tasks),
             open_lock: tokio::sync::Mutex::default(),
+            has_closed_any: AtomicBool::new(false),
         }
     }
 
@@ -120,6 +124,11 @@ impl Lifecycle {
         if let Some(replica) = self.running.get(shard) {
             return Ok(replica);
         }
+        // Opening deletes staged snapshots, and a write that a closed replica has queued could still make one live.
+        // Closing does not wait for that write, because a slow disk must not delay a fence.
+        if self.has_closed_any.load(Ordering::SeqCst) {
+            self.log_writer.write(Batch::new()).await?;
+        }
         if self.identity.incarnations().is_fenced() {
             return Err(Error::Fenced);
         }
@@ -151,13 +160,15 @@ impl Lifecycle {
 
     /// Stops a replica. Any of its tasks that still run can no longer write.
     async fn close(&self, shard: ShardId) {
+        let Some(replica) = self.running.get(shard) else { return self.replica_reports.remove_replica(shard) };
+        // Before the removal, which lets another task open the shard.
+        replica.state.retire();
+        self.has_closed_any.store(true, Ordering::SeqCst);
         let hosted = self.running.remove(shard);
         self.replica_reports.remove_replica(shard);
         if let Some(hosted) = hosted {
-            let queued_writes = hosted.replica.state.retire();
             hosted.tasks.abort();
             hosted.replica.stop().await;
-            queued_writes.await;
         }
     }
 

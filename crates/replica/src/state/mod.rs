@@ -234,14 +234,12 @@ impl State {
         self.change_log.reset(self.applied_index());
     }
 
-    /// Blocks all further writes at once. The result is ready when the queued ones have ended, and only then may the
-    /// shard be opened again: opening deletes a staged snapshot that a queued write could still make live.
-    pub fn retire(&self) -> impl Future<Output = ()> + '_ {
+    /// Waits for any write in progress and blocks all further writes. Those in the log writer's queue still happen.
+    pub fn retire(&self) {
         let guard = self.live.write();
         self.context.health.retire();
         drop(guard);
         self.wake_watchers();
-        self.wait_for_log_writes()
     }
 
     pub fn health(&self) -> &Arc<Health> {

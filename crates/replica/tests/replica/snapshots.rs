@@ -82,7 +82,7 @@ async fn retired_replica_does_not_delete_the_state_of_its_successor() {
     let engine: Arc<dyn Engine> = SimEngine::new();
     let retired = open(&engine);
     let abandoned = stage(&retired, "abandoned");
-    retired.retire().await;
+    retired.retire();
     let successor = open(&engine);
     install(&successor, stage(&successor, "live"), 10).await.unwrap();
     retired.unstage(abandoned).unwrap_err();
@@ -90,15 +90,15 @@ async fn retired_replica_does_not_delete_the_state_of_its_successor() {
 }
 
 #[tokio::test]
-async fn replica_that_is_reopened_during_an_installation_has_the_snapshot() {
+async fn replica_that_is_retired_during_an_installation_leaves_the_rest_to_its_successor() {
     let engine: Arc<dyn Engine> = SimEngine::new();
     let retired = open(&engine);
-    let generation = stage(&retired, "whole");
-    let mut installation = pin!(install(&retired, generation, 10));
+    install(&retired, stage(&retired, "old"), 5).await.unwrap();
+    let mut installation = pin!(install(&retired, stage(&retired, "new"), 10));
     assert!(installation.as_mut().now_or_never().is_none());
-    retired.retire().await;
-    let successor = open(&engine);
+    retired.retire();
     installation.await.unwrap_err();
-    assert_eq!(successor.applied_index(), 10);
-    assert_eq!(stored(&engine), ["whole"]);
+    assert_eq!(stored(&engine), ["old", "new"]);
+    assert_eq!(open(&engine).applied_index(), 10);
+    assert_eq!(stored(&engine), ["new"]);
 }
