@@ -1,5 +1,5 @@
 //! When shards held the fenced copy of a migrating account. Faults can prolong that for any time, and a listing that
-//! reads one region after another may meanwhile miss or repeat the account.
+//! reads one region after another may meanwhile repeat the account.
 
 use std::collections::BTreeMap;
 
@@ -36,9 +36,9 @@ impl Fences {
 }
 
 impl Conformance {
-    /// Whether a shard held a fenced copy of the subject at some time in this period.
-    pub fn was_fenced(&self, subject: &Subject, from_us: u64, until_us: u64) -> bool {
-        let mut fences = self.fences.0.get(subject).into_iter().flatten();
-        fences.any(|it| it.since.at_us <= until_us && it.until_us.is_none_or(|end_us| from_us <= end_us))
+    /// How many fenced copies of the subject existed at some time in this period.
+    pub fn fenced_copies(&self, subject: &Subject, from_us: u64, until_us: u64) -> usize {
+        let fences = self.fences.0.get(subject).into_iter().flatten();
+        fences.filter(|it| it.since.at_us <= until_us && it.until_us.is_none_or(|end_us| from_us <= end_us)).count()
     }
 }

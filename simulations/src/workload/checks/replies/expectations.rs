@@ -76,15 +76,17 @@ impl Listing {
         };
         let subject = Subject::Account(id.clone());
         let homes: BTreeSet<_> = past.states(&subject, span, When::During).into_iter().map(home).collect();
-        if self.is_by_region && (homes.iter().flatten().count() > 1 || past.was_fenced(&subject, span)) {
+        if self.is_by_region && homes.iter().flatten().count() > 1 {
             return None;
         }
-        let is_selected = |home: &Option<RegionIndex>| {
-            id.as_bytes().starts_with(self.prefix.as_bytes())
-                && home.is_some()
-                && self.region.is_none_or(|it| *home == Some(it))
-        };
-        let allowed = usize::from(homes.iter().all(is_selected))..=usize::from(homes.iter().any(is_selected));
+        let has_prefix = id.as_bytes().starts_with(self.prefix.as_bytes());
+        let is_selected =
+            |home: &Option<RegionIndex>| has_prefix && home.is_some() && self.region.is_none_or(|it| *home == Some(it));
+        // A former region lists its copy until it releases it.
+        let former = if self.is_by_region && has_prefix { past.fenced_copies(&subject, span) } else { 0 };
+        let copies = usize::from(homes.iter().any(is_selected)) + former;
+        let most = if self.region.is_some() { copies.min(1) } else { copies };
+        let allowed = usize::from(homes.iter().all(is_selected))..=most;
         let times = self.ids.iter().filter(|listed| *listed == id).count();
         (!allowed.contains(&times)).then(|| format!("it has account {id} {times} times instead of {allowed:?}"))
     }
@@ -103,9 +105,9 @@ mod tests {
         [ShardId(100), ShardId(200)].into_iter().filter(holds).count()
     }
 
-    /// Judges an export that has the account twice, and that runs an hour after the last entry.
-    fn check_repetition(cluster: &Cluster, id: &AccountId) -> Option<String> {
-        let listing = Listing { ids: vec![id.clone(); 2], is_by_region: true, ..Listing::default() };
+    /// Judges an export that has the account `times` times, and that runs an hour after the last entry.
+    fn check_export(cluster: &Cluster, id: &AccountId, times: usize) -> Option<String> {
+        let listing = Listing { ids: vec![id.clone(); times], is_by_region: true, ..Listing::default() };
         let span = Span { called_us: 3_600_000_000, done_us: 3_601_000_000 };
         listing.check(&Past::new(&[(0, cluster.conformance())]), id, span)
     }
@@ -119,12 +121,12 @@ mod tests {
             Past::new(&incarnations).account_ids().into_iter().find(|id| copies(&cluster, id) == 2).cloned()
         });
         let id = with_two_copies.unwrap();
-        assert_eq!(check_repetition(&cluster, &id), None);
+        assert_eq!([0, 1, 2, 3].map(|times| check_export(&cluster, &id, times).is_none()), [false, true, true, false]);
         for _ in 0..100_000 {
             if copies(&cluster, &id) == 2 {
                 cluster.step().unwrap();
             }
         }
-        assert!(check_repetition(&cluster, &id).unwrap().contains("2 times"));
+        assert!(check_export(&cluster, &id, 2).unwrap().contains("2 times"));
     }
 }

@@ -76,11 +76,11 @@ impl<'a> Past<'a> {
         })
     }
 
-    /// Whether a shard held a fenced copy of the subject between the call and the return.
-    pub fn was_fenced(&self, subject: &Subject, op: Span) -> bool {
+    /// How many fenced copies of the subject existed between the call and the return.
+    pub fn fenced_copies(&self, subject: &Subject, op: Span) -> usize {
         let ends_us = self.incarnations.iter().skip(1).map(|(began_us, _)| *began_us).chain([u64::MAX]);
-        let mut current = self.incarnations.iter().zip(ends_us).filter(|(_, end_us)| op.called_us <= *end_us);
-        current.any(|((_, model), _)| model.was_fenced(subject, op.called_us, op.done_us))
+        let current = self.incarnations.iter().zip(ends_us).filter(|(_, end_us)| op.called_us <= *end_us);
+        current.map(|((_, model), _)| model.fenced_copies(subject, op.called_us, op.done_us)).sum()
     }
 
     /// Times are those of simulation steps, so a state counts as current in the steps in which it begins and ends.
