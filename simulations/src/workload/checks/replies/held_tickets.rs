@@ -108,7 +108,10 @@ impl<'a> HeldTickets<'a> {
         let has_other_copy = |stored: &Ticket| {
             let answers = self.salts.get(&stored.id).map_or(&[][..], Vec::as_slice);
             let mut opens = self.operations.iter().filter(shows_code);
-            opens.any(|open| has_other_salt(answers, (*open).into(), stored.reference_salt))
+            opens.any(|open| {
+                let is_logged = self.stored(id, (*open).into(), When::Before).any(|ticket| ticket.is_some());
+                answering_salts(answers, (*open).into(), is_logged).iter().any(|salt| *salt != stored.reference_salt)
+            })
         };
         matches!(op.op, Operation::Scan { .. })
             && self.stored(id, op.into(), When::During).flatten().any(has_other_copy)
@@ -149,20 +152,33 @@ impl<'a> HeldTickets<'a> {
     }
 }
 
-/// Whether a leader answered during `open` from a copy whose salt is not the stored one.
-fn has_other_salt(answers: &[(u64, u64)], open: Span, stored_salt: u64) -> bool {
-    answers.iter().any(|(at_us, salt)| (open.called_us..=open.done_us).contains(at_us) && *salt != stored_salt)
+/// The salts of the copies in memory from which `open` may have been answered. `answers` lacks the replies that a copy
+/// repeats to a retry, so a call that made no copy and found none in the log was answered by the latest one.
+fn answering_salts(answers: &[(u64, u64)], open: Span, is_logged: bool) -> Vec<u64> {
+    let until_return = answers.iter().filter(|(at_us, _)| *at_us <= open.done_us);
+    let (earlier, during): (Vec<_>, Vec<_>) = until_return.partition(|(at_us, _)| *at_us < open.called_us);
+    let repeated = earlier.last().filter(|_| during.is_empty() && !is_logged);
+    during.iter().chain(repeated).map(|(_, salt): &(u64, u64)| *salt).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    const LOST: u64 = 7;
+    const STORED: u64 = 8;
+    const ANSWERS: [(u64, u64); 2] = [(15, LOST), (35, STORED)];
+
     #[test]
     fn copy_whose_answer_was_lost_does_not_excuse_the_code_of_the_retry() {
-        let (lost, stored) = (7, 8);
-        let answers = [(15, lost), (35, stored)];
-        assert!(has_other_salt(&answers, Span { called_us: 10, done_us: 20 }, stored));
-        assert!(!has_other_salt(&answers, Span { called_us: 30, done_us: 40 }, stored));
+        assert_eq!(answering_salts(&ANSWERS, Span { called_us: 10, done_us: 20 }, false), [LOST]);
+        assert_eq!(answering_salts(&ANSWERS, Span { called_us: 30, done_us: 40 }, false), [STORED]);
+    }
+
+    #[test]
+    fn retry_gets_the_code_of_the_earlier_copy_unless_the_log_has_the_ticket() {
+        let retry = Span { called_us: 20, done_us: 30 };
+        assert_eq!(answering_salts(&ANSWERS, retry, false), [LOST]);
+        assert!(answering_salts(&ANSWERS, retry, true).is_empty());
     }
 }
