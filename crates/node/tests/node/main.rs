@@ -1,7 +1,8 @@
-//! Tests of a node's listeners, over real sockets.
+//! Tests of a node that runs in the test's process, over real sockets.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod keep_alive;
 mod listeners;
 mod priorities;
+mod reopening;
 mod support;

@@ -1,4 +1,4 @@
-//! An in-process node on real sockets for listener tests. By default its cluster never forms.
+//! An in-process node on real sockets. By default its cluster never forms.
 #![allow(dead_code, clippy::unwrap_used, clippy::expect_used)]
 
 use std::io;
@@ -15,6 +15,7 @@ use kindred_wire::caller::{Caller, Role};
 use kindred_wire::net::{Listener, Net, Stream, Tcp, channel};
 use kindred_wire::shards::BoxFuture;
 use kindred_wire::tasks::CriticalTasks;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic_health::pb::HealthCheckRequest;
@@ -106,6 +107,8 @@ pub struct TestNode {
     /// Number of connections accepted on both listeners.
     pub accepted: Arc<AtomicU64>,
     pub critical: CriticalTasks,
+    /// How long the next sync of the log takes. Later ones take no time.
+    pub next_sync: Arc<Mutex<Duration>>,
 }
 
 impl TestNode {
@@ -134,6 +137,8 @@ impl TestNode {
         plaintext: Option<Plaintext>,
     ) -> Self {
         let engine = SimEngine::new();
+        let next_sync = Arc::<Mutex<Duration>>::default();
+        let delay = next_sync.clone();
         let critical = CriticalTasks::default();
         let accepted = Arc::new(AtomicU64::new(0));
         let peer = format!("127.0.0.1:{}", free_port());
@@ -141,7 +146,7 @@ impl TestNode {
         let peers = peers.map(|(name, address)| (name.to_owned(), address.to_owned())).collect();
         let options = Options {
             engine: engine.clone(),
-            log_writer: LogWriter::run_task(engine),
+            log_writer: LogWriter::run_paced_task(engine, None, Arc::new(move || std::mem::take(&mut *delay.lock()))),
             env: Env { clock: Arc::new(TestClock(Instant::now())), entropy: Arc::new(TestEntropy(AtomicU64::new(0))) },
             net: Arc::new(TestNet { handshake, accepted: accepted.clone() }),
             name: "a".into(),
@@ -184,7 +189,7 @@ impl TestNode {
         };
         let node = Node::start(options).await.unwrap();
         let gateway = node.gateway_address().to_owned();
-        Self { node, gateway, peer, accepted, critical }
+        Self { node, gateway, peer, accepted, critical, next_sync }
     }
 
     /// A client with its own connection.
