@@ -108,7 +108,9 @@ async function monitor(profile: BrowserContext, origin: string, problems: string
 async function printPages(profiles: BrowserContext[]): Promise<void> {
   for (const page of profiles.flatMap((profile) => profile.pages())) {
     const log = (await page.consoleMessages()).slice(-5).map((message) => message.text());
-    console.error([`--- ${page.url()}`, await page.innerText('body').catch(String), ...log].join('\n'));
+    // Unlike the page's text, this has the values of fields and shows which buttons are busy.
+    const content = await page.locator('body').ariaSnapshot().catch(String);
+    console.error([`--- ${page.url()}`, content, ...log].join('\n'));
   }
 }
 
