@@ -26,12 +26,6 @@ def test_a_socket_closes_when_its_session_ends(cluster, app_url):
         assert close_frame(refused) == (4401, "SIGNED_OUT USER_UNLINKED_FROM_PRIMARY")
 
 
-def test_a_page_with_the_sdk_of_release_0_3_0_gets_its_subprotocol(app_url, phone):
-    with phone.socket(f"{app_url}/echo", subprotocols=["undefined"]) as opened:
-        expect_ready(opened)
-        assert opened.subprotocol == "undefined"
-
-
 def test_a_proof_is_for_one_connection_and_url(app_url, phone):
     url = f"{app_url}/echo"
     with challenged(url) as (first, nonce), challenged(url) as (second, _):

@@ -48,8 +48,6 @@ export interface Parts {
 
 /** What all parts of one client share. */
 export class Context {
-  /** Set once the cluster has refused a P-256 key. */
-  #fallback?: Algorithm;
   readonly live = new Observable<LiveState>({ connection: 'online' });
   /** Those of the app's own servers, by origin. The gateway may share an origin with one, but has its own nonce. */
   readonly dpopNonces = new Nonces<string>();
@@ -119,15 +117,7 @@ export class Context {
     return this.scope(options, Infinity).run((signal) => abandonable(signal, work));
   }
 
-  /** Whether `error` refuses the default key type. New keys then have the type that the cluster asks for. */
-  fallsBack(error: unknown): boolean {
-    const expected = error instanceof KindredError ? error.metadata.expected : undefined;
-    if (!expected?.startsWith('an Ed25519 key') || this.options.algorithm) return false;
-    this.#fallback = 'Ed25519';
-    return true;
-  }
-
-  generateKey(algorithm = this.options.algorithm ?? this.#fallback ?? 'P-256'): Promise<DeviceKey> {
+  generateKey(algorithm = this.options.algorithm ?? 'P-256'): Promise<DeviceKey> {
     const held = this.parts.signerKeys?.generate(algorithm, this.lifetime.signal);
     return held ?? generateKey(algorithm, this.store.storage.jsonOnly);
   }

@@ -44,7 +44,7 @@ export interface KindredOptions {
   labels?: Record<string, string> | false;
   /** Holds one device. Defaults to IndexedDB, so Node programs must set it. */
   storage?: KindredStorage;
-  /** Type of new device keys. Defaults to P-256, or to Ed25519 if the cluster refuses that. */
+  /** Type of new device keys. Defaults to P-256. */
   algorithm?: Algorithm;
   /** The only cluster to sign for, in hexadecimal. Defaults to the first one seen. */
   clusterId?: string;
@@ -151,14 +151,11 @@ export interface SignOutOptions extends ConfirmOptions {
 
 /** Options of {@link Kindred.link}. Always handle `onNumber`, because the operator can require a number match. */
 export interface LinkOptions extends CallOptions {
-  /**
-   * `code` shows a code to type instead of a QR code. Without `account`, the first account to type it gets the device.
-   * A cluster before version 4 refuses that with INVALID_REQUEST, whose `field` is `account` or `cluster_version`.
-   */
+  /** `code` shows a code to type. Without `account`, the first account to type it gets the device. */
   method?: 'qr' | 'code';
   /** Links by a typed code that works only for this account. */
   account?: string;
-  /** Ends the session after this time, from 1 s to 365 days. The approver may shorten it. Needs cluster version 4. */
+  /** Ends the session after this time, from 1 s to 365 days. The approver may shorten it. */
   lifetimeMs?: number;
   /** Overrides the description given to `open`. */
   device?: Partial<DeviceDescription>;
@@ -215,7 +212,7 @@ export interface ApproveOptions extends CallOptions {
   replaces?: string;
   /**
    * Ends the new session after this time, from 1 s to 365 days. It ends sooner if the companion asked for less, or if
-   * this device's own lifetime ends sooner. Needs cluster version 4.
+   * this device's own lifetime ends sooner.
    */
   lifetimeMs?: number;
 }

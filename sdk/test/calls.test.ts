@@ -2,7 +2,6 @@
 import { fromBinary, toBinary } from '@bufbuild/protobuf';
 import { describe, expect, onTestFinished, test, vi } from 'vitest';
 import { WatchTicketReplySchema } from '../src/gen/kindred/pairing/v1/pairing_pb.js';
-import { GetNonceReplySchema } from '../src/gen/kindred/session/v1/nonces_pb.js';
 import { WatchAccountReplySchema } from '../src/gen/kindred/session/v1/session_pb.js';
 import { type Kindred, type KindredOptions, memoryStorage } from '../src/index.js';
 import { LinkClient } from '../src/link.js';
@@ -38,19 +37,12 @@ async function callsOfLink(proxy: Proxy, options: Partial<KindredOptions> = {}):
   return callsUntilWatching(proxy, phone, laptop);
 }
 
-/** Removes from the real replies what release 0.2.0 does not send, and LINKED's token if asked. */
-function olderServer({ hasToken }: { hasToken: boolean }): typeof fetch {
-  return editReplies({
-    GetNonce: (frame) =>
-      toBinary(GetNonceReplySchema, { ...fromBinary(GetNonceReplySchema, frame), cluster: new Uint8Array() }),
-    WatchTicket(frame) {
-      const reply = fromBinary(WatchTicketReplySchema, frame);
-      if (reply.event.case !== 'linked') return frame;
-      reply.event.value.listing = new Uint8Array();
-      if (!hasToken) reply.event.value.token = undefined;
-      return toBinary(WatchTicketReplySchema, reply);
-    },
-  });
+function withoutToken(frame: Uint8Array): Uint8Array {
+  const reply = fromBinary(WatchTicketReplySchema, frame);
+  if (reply.event.case !== 'linked') return frame;
+  reply.event.value.listing = new Uint8Array();
+  reply.event.value.token = undefined;
+  return toBinary(WatchTicketReplySchema, reply);
 }
 
 function editReplies(edits: Record<string, (frame: Uint8Array) => Uint8Array>): typeof fetch {
@@ -142,13 +134,9 @@ describe('a link', { retry: 2 }, () => {
     expect(calls).toEqual([...TICKET, ...RENEWAL, 'WatchAccount']);
   });
 
-  test.each([
-    [true, []],
-    [false, RENEWAL],
-  ])('asks for what a server does not send (with a token: %s)', async (hasToken, renewal) => {
-    const calls = await callsOfLink(await Proxy.start(), { fetch: olderServer({ hasToken }) });
-    const ticket = ['GetNonce', 'GetCluster', 'OpenTicket', 'WatchTicket'];
-    expect(calls).toEqual([...ticket, ...renewal, 'ListSessions', 'WatchAccount']);
+  test('asks for the token and the listing if LINKED has neither', async () => {
+    const calls = await callsOfLink(await Proxy.start(), { fetch: editReplies({ WatchTicket: withoutToken }) });
+    expect(calls).toEqual([...TICKET, ...RENEWAL, 'ListSessions', 'WatchAccount']);
   });
 
   test('takes the DPoP nonce from a refusal if the header is hidden', async () => {

@@ -1,4 +1,4 @@
-// What each release stored still opens.
+// What the SDK of each release stored still opens. Release 0.1.0 had no SDK, and the Rust tests open its key files.
 import { chmodSync, cpSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
@@ -6,8 +6,7 @@ import { expect, onTestFinished, test } from 'vitest';
 import { keyValueStorage, softwareSigner } from '../src/native/index.js';
 import { fileStorage } from '../src/node.js';
 import type { Cluster } from './support/cluster.js';
-import { link, names, newAccount, newPhone, open, refusal } from './support/devices.js';
-import { run, temporaryDirectory } from './support/devices.js';
+import { names, open, temporaryDirectory } from './support/devices.js';
 import { kindredBin, start } from './support/process.js';
 
 const path = (relative: string) => fileURLToPath(new URL(relative, import.meta.url));
@@ -24,25 +23,7 @@ async function startReleased(release: string): Promise<Cluster & { copy: string 
   return { ...JSON.parse(await dev.nextLine()), copy };
 }
 
-test('in a cluster upgraded from 0.1.0, devices take the key type that it accepts', async () => {
-  const { url, tls, nodes } = await startReleased('0.1.0');
-  const finalize = () => run(kindredBin(), ['ctl', 'upgrade', 'finalize', '--tls', tls, '--address', nodes[0].gateway]);
-  await expect.poll(finalize).toBeDefined();
-  const [phone, laptop] = [await newPhone({ url }), await open('laptop', { url })];
-  await link(phone, laptop);
-  const insisting = await open('phone', { url, algorithm: 'P-256' });
-  expect((await refusal(insisting.register({ account: newAccount() }))).advice).toContain('upgrade.p256_keys');
-  await phone.rotateKey();
-  expect([phone.deviceKey!.length, laptop.deviceKey!.length]).toEqual([32, 32]);
-
-  // Joining is off by default, and the refusal starts no recovery.
-  const tablet = await open('tablet', { url, algorithm: 'Ed25519' });
-  const refused = await refusal(tablet.signIn({ account: phone.state.session!.account, ifOwned: 'join' }));
-  expect(refused).toMatchObject({ reason: 'CALLER_NOT_ALLOWED', metadata: { join: 'off' } });
-  expect(await phone.objectToRecovery()).toBe(false);
-});
-
-/** Opens the stored phone and laptop, lets them finish their handoff, and returns the phone. */
+/** Opens the stored phone and laptop, whose keys are Ed25519 and P-256, and lets them finish their handoff. */
 async function resumeStoredDevices(url: string, copy: string) {
   const stored = (name: string) => open(name, { url, storage: fileStorage(join(copy, 'sdk', name)) });
   const [phone, laptop] = [await stored('phone'), await stored('laptop')];
@@ -62,16 +43,11 @@ async function resumeStoredDevices(url: string, copy: string) {
     [2, 3],
   ]);
   expect(await laptop.token()).not.toBe('');
-  return phone;
 }
 
 test('devices stored by 0.2.0 are still linked, and finish their handoff', async () => {
   const { url, copy } = await startReleased('0.2.0');
-  const phone = await resumeStoredDevices(url, copy);
-  // The upgrade has not been finalized, so the cluster is at version 2.
-  expect((await refusal(phone.signOut())).advice).toMatch(/stays signed in.*upgrade finalize/);
-  expect((await refusal(phone.approveRecovery('00'.repeat(16)))).advice).toMatch(/waiting period.*upgrade finalize/);
-  expect(await phone.listDevices()).toHaveLength(2);
+  await resumeStoredDevices(url, copy);
 });
 
 /** Opens the phone that is in the stores of React Native, and signs it out. */

@@ -200,28 +200,6 @@ test('a typed code works by keyboard, and a failure waits for the user', async (
   expect(await page.getByText(bob.account).count()).toBe(0);
 });
 
-test('before cluster version 4, a typed code asks for the account', async ({ newProfile }) => {
-  const data = await mkdtemp(join(tmpdir(), 'kindred-released-'));
-  onTestFinished(() => rm(data, { recursive: true }));
-  await cp(path('../../tests/fixtures/0.3.0/cluster'), data, { recursive: true });
-  await chmod(join(data, 'key-encryption-key'), 0o600);
-  const released = await startCluster('--data', data);
-  onTestFinished(released.stop);
-  const origin = released.cluster.url;
-  const { phone, account } = await newPhone('<img src=x>', origin);
-  const { page, seen } = await openPage(newProfile, '<kindred-link url="/" method="code"></kindred-link>', { origin });
-  const input = page.getByLabel('Account name');
-  await input.fill('é'.repeat(33));
-  expect(await input.evaluate((input: HTMLInputElement) => input.validationMessage)).toContain('1 to 64 bytes');
-  await input.fill(` ${account} `);
-  await review(page, 'element-account');
-  await input.press('Enter');
-  await ui.shows(page, `It works only for the account ${account}.`);
-  await eventually(async () => expect(phone.state.linkRequest).toBeDefined());
-  await (await phone.scan(await page.getByLabel('Code to type').innerText())).approve();
-  await eventually(async () => expect(seen.events).toEqual([`kindred-linked ${account}`]));
-});
-
 test("it shows the owner's name and the app's reason, and never the account's id", async ({ newProfile }) => {
   const { phone, account } = await newPhone(`auth0|${randomUUID().slice(0, 8)}`);
   const { page } = await openPage(newProfile, '<kindred-link url="/" method="code"></kindred-link>');

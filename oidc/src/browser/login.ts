@@ -1,5 +1,5 @@
 // The login page's script. Its device key serves one login, and is erased when the provider has taken the session over.
-import { Kindred, type KindredError, type KindredStorage } from '@kindred/sdk';
+import { Kindred, type KindredStorage } from '@kindred/sdk';
 import { browserName } from '@kindred/sdk/element';
 import { sentence } from '../pages/html.js';
 import type { LoginSettings } from '../pages/pages.js';
@@ -34,7 +34,7 @@ function showProblem(text: string, canRetry: boolean): void {
 
 async function forget(kindred: Kindred): Promise<void> {
   await kindred.close();
-  for (const key of ['device', 'token', 'no-lifetime']) sessionStorage.removeItem(`${storage.name}:${key}`);
+  for (const key of ['device', 'token']) sessionStorage.removeItem(`${storage.name}:${key}`);
 }
 
 /** Frees the companion slot at once. If that fails, the provider does it after the login's timeout. */
@@ -84,28 +84,14 @@ function samePhoneHint(kindred: Kindred): HTMLElement {
   return hint;
 }
 
-/** Asks for a lifetime if the cluster has them. Otherwise the provider ends the session itself. */
-function withLifetime(link: Kindred['link']): Kindred['link'] {
-  // Stored, because asking again after a reload would replace the code that the owner is typing.
-  const refused = `${storage.name}:no-lifetime`;
-  return (options) => {
-    if (sessionStorage.getItem(refused)) return link(options);
-    return link({ ...options, lifetimeMs: settings.lifetimeMs }).catch((error: Partial<KindredError>) => {
-      if (error.metadata?.field !== 'cluster_version') throw error as Error;
-      sessionStorage.setItem(refused, 'true');
-      return link(options);
-    });
-  };
-}
-
 async function start(): Promise<void> {
   const { gateway: url, device, isDeviceGrant } = settings;
   const name = isDeviceGrant ? device.name : device.name + browserName();
   const kindred = await Kindred.open({ url, storage, device: { ...device, name } });
-  kindred.link = withLifetime(kindred.link.bind(kindred));
 
   const element = document.createElement('kindred-link');
   element.client = kindred;
+  element.setAttribute('lifetime-ms', String(settings.lifetimeMs));
   element.texts = {
     approvedText: 'Logging in…',
     linkedTitle: 'Logging in…',

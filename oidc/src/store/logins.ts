@@ -4,6 +4,7 @@ import { EventEmitter } from 'node:events';
 import { BATCH_MAX, EXPIRY_GRACE_MS, LEASE_MS, RETENTION_MS, RETRY_MS_MAX, REVIEW_INTERVAL_MS } from '../limits.js';
 import { info } from '../log.js';
 import type { Database } from './database.js';
+import { estimateLinkedAt } from './legacy.js';
 
 /**
  * - `unclaimed`: the owner has approved, but the login page has not presented the session.
@@ -154,9 +155,8 @@ export class Logins extends EventEmitter<{ ended: [clientId: string | null] }> {
     const rows = await this.database.query<{ id: string; details: string | null }>`
       SELECT id, details FROM oidc_logins WHERE account = ${JSON.stringify(account)} AND state <> 'ended'`;
     for (const { id, details } of rows) {
-      // Release 0.4.0 stored no `linkedAt`.
-      const { linkedAt, createdAt } = JSON.parse(details ?? '{}') as Partial<Login>;
-      if ((linkedAt ?? createdAt ?? 0) <= lockedAt) await this.end(id, 'locked');
+      const stored = JSON.parse(details ?? '{}') as Partial<Login>;
+      if ((stored.linkedAt ?? estimateLinkedAt(stored)) <= lockedAt) await this.end(id, 'locked');
     }
   }
 

@@ -5,7 +5,6 @@ export type Child = Node | string | false | undefined;
 type Attributes = Record<string, string | ((event: Event) => void)>;
 
 const SVG_TAGS = ['svg', 'path'];
-const HANDLERS = ['onclick', 'oninput', 'onsubmit'] as const;
 
 export function h(tag: string, attributes: Attributes, ...children: Child[]): Element {
   const element = SVG_TAGS.includes(tag)
@@ -26,7 +25,7 @@ export function untrusted(text: string, attributes: Attributes = {}): Element {
 
 /**
  * Makes the children of `parent` look like `children`. A node stays if its position, tag and `data-key` do, so that the
- * focus and typed text survive, and live regions announce only what has changed.
+ * focus survives, and live regions announce only what has changed.
  */
 export function patch(parent: Node, children: Child[]): void {
   children.map(toNode).forEach((node, index) => {
@@ -47,7 +46,7 @@ function update(old: HTMLElement, wanted: HTMLElement): void {
   for (const { name, value } of wanted.attributes) {
     if (old.getAttribute(name) !== value) old.setAttribute(name, value);
   }
-  for (const name of HANDLERS) Reflect.set(old, name, wanted[name]);
+  old.onclick = wanted.onclick;
   patch(old, [...wanted.childNodes]);
 }
 

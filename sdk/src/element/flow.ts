@@ -44,10 +44,6 @@ export interface Host {
 export class Flow {
   /** The account of the current or last ticket, if that is for a typed code. Empty if any account may type it. */
   account?: string;
-  /** Whether the user is being asked for the account, which a cluster before version 4 needs for a typed code. */
-  isAsking = false;
-  /** The user's answer. Any other account id would mean nothing to them. */
-  typedAccount?: string;
   session?: Session;
   failure?: Failure;
   diagnosis?: Diagnosis | 'pending';
@@ -207,8 +203,7 @@ export class Flow {
     // A session that is being checked or erased must not be announced.
     const isInDoubt = isMismatch || this.#stage === 'starting' || this.#stage === 'cancelling';
     const session = (this.session = isInDoubt ? undefined : state?.session);
-    this.isAsking = !session && this.account === '' && needsAccount(this.#error ?? stored);
-    const failure = (this.failure = session || this.isAsking ? undefined : (this.#error ?? stored));
+    const failure = (this.failure = session ? undefined : (this.#error ?? stored));
     this.#diagnose(failure, state?.status === 'pairing' && state.connection === 'reconnecting' && !this.isInLine);
     this.#pollWhileUnlinked();
     this.#host.onChange();
@@ -288,11 +283,6 @@ async function checkSession(client: Client, signal: AbortSignal): Promise<void> 
   await client.listDevices?.({ signal, timeoutMs: CHECK_MS }).catch((error: KindredError) => {
     if (error.reason === 'CLUSTER_MISMATCH') throw error;
   });
-}
-
-/** A node of an earlier release names the account, and an upgraded one the cluster version. */
-function needsAccount(failure: Failure | undefined): boolean {
-  return failure?.reason === 'INVALID_REQUEST' && ['account', 'cluster_version'].includes(failure.metadata.field ?? '');
 }
 
 /** The app's client may come from another copy of the SDK, whose errors are not instances of this one's class. */

@@ -20,7 +20,7 @@ const SHARED_LIFETIME_MS = 3_600_000;
  *
  * Attributes:
  * - `url`: the gateway. The element opens and closes its own client, unless the property `client` is set.
- * - `account`: restricts a typed code to this account. Without it, a cluster before version 4 has the user enter one.
+ * - `account`: restricts a typed code to this account.
  * - `method`: `qr`, the default, or `code` to start with a typed code.
  * - `device-name`, `app-version`: shown to the owner. A change replaces the ticket.
  * - `shared`: for a shared computer. The session has a lifetime, and the element's own client uses `tabStorage()`. If
@@ -39,9 +39,8 @@ const SHARED_LIFETIME_MS = 3_600_000;
  * The element inherits the page's font and text color, and follows its `color-scheme`.
  * - CSS properties: `--kindred-accent`, `--kindred-on-accent`, `--kindred-muted`, `--kindred-warning`,
  *   `--kindred-danger`, `--kindred-radius` and `--kindred-qr-size`.
- * - Parts: `icon`, `title`, `text`, `qr`, `placeholder`, `code`, `countdown`, `input`, `actions`, `button` with
- *   `primary` or `secondary`, `outage`, `notice`, `alert`, `reason`, `diagnosis`, `server-message`, `steps` and
- *   `figures`.
+ * - Parts: `icon`, `title`, `text`, `qr`, `placeholder`, `code`, `countdown`, `actions`, `button` with `primary` or
+ *   `secondary`, `outage`, `notice`, `alert`, `reason`, `diagnosis`, `server-message`, `steps` and `figures`.
  * - The slot `below-qr` is shown with the QR code.
  *
  * Removing the element does not cancel the pairing, which other tabs may show too. `cancelLink` does.

@@ -1,6 +1,4 @@
 // What <kindred-link> shows in each state.
-import { utf8 } from '../encoding/bytes.js';
-import { ACCOUNT_BYTES_MAX } from '../limits.js';
 import type { Failure, Pairing, Session, State } from '../types.js';
 import { diagnosisView } from './diagnosis.js';
 import { type Child, h, untrusted } from './dom.js';
@@ -62,7 +60,6 @@ function screen(flow: Flow, t: Translator): Screen {
   const { session, failure, pairing } = flow;
   if (session) return linked(session, flow, t);
   if (flow.isStarting) return { title: t.text('checking'), text: [], body: [placeholder('qr')] };
-  if (flow.isAsking) return askAccount(flow, t);
   if (failure) return failed(failure, flow, t);
   if (pairing && flow.isInLine) return inLine(pairing, t);
   if (pairing?.step === 'approved') {
@@ -79,7 +76,7 @@ function linked({ accountName: name, expiresAt }: Session, flow: Flow, t: Transl
   return {
     icon: 'check',
     title: t.text('linkedTitle'),
-    text: hasText ? t.fill('linkedText', { account: accountName(name ?? '') }) : [],
+    text: hasText ? t.fill('linkedText', { account: h('b', {}, untrusted(name ?? '')) }) : [],
     body: [
       !!time && h('p', { part: 'countdown' }, ...t.fill('linkedUntil', { time })),
       flow.isTabOnly && h('p', { part: 'notice' }, t.text('sharedText')),
@@ -102,10 +99,9 @@ function unlinked(flow: Flow, t: Translator): Screen {
 function offer({ method, qr, code, refreshAt, expiresAt }: Pairing, flow: Flow, t: Translator): Screen {
   const waiting = placeholder(method, t.text('opening'));
   if (method === 'code') {
-    const typed = flow.account === flow.typedAccount && flow.account;
     return {
       title: t.text('codeTitle'),
-      text: typed ? t.fill('codeText', { account: accountName(typed) }) : [t.text('codeHint')],
+      text: [t.text('codeHint')],
       code: code && h('output', { part: 'code', 'aria-label': t.text('codeLabel') }, code),
       body: [code ? countdown('expiresIn', expiresAt, t) : waiting],
       actions: [button('useQr', () => flow.useQr(), t)],
@@ -126,29 +122,6 @@ function offer({ method, qr, code, refreshAt, expiresAt }: Pairing, flow: Flow, 
 /** It has no countdown, because the next attempt may only renew the place. */
 function inLine({ method }: Pairing, t: Translator): Screen {
   return { title: t.text('lineTitle'), text: [t.text('lineText')], body: [placeholder(method, t.text('noReload'))] };
-}
-
-function askAccount(flow: Flow, t: Translator): Screen {
-  const oninput = ({ target }: Event) => {
-    const input = target as HTMLInputElement;
-    const bytes = utf8(input.value.trim()).length;
-    const complaint = t.fill('accountInvalid', { max: `${ACCOUNT_BYTES_MAX}` }) as string[];
-    input.setCustomValidity(bytes > 0 && bytes <= ACCOUNT_BYTES_MAX ? '' : complaint.join(''));
-  };
-  const onsubmit = (event: Event) => {
-    event.preventDefault();
-    flow.typedAccount = (event.target as Element).querySelector('input')?.value.trim();
-    flow.replace(flow.typedAccount);
-  };
-  const verbatim = { autocomplete: 'username', autocapitalize: 'none', spellcheck: 'false' };
-  const form = h(
-    'form',
-    { onsubmit },
-    h('label', {}, t.text('accountLabel'), h('input', { part: 'input', required: '', ...verbatim, oninput })),
-    h('button', { part: 'button primary' }, t.text('getCode')),
-  );
-  const actions = [button('useQr', () => flow.useQr(), t)];
-  return { title: t.text('accountTitle'), text: [t.text('accountText')], body: [form], actions };
 }
 
 function scanned({ number, contested, expiresAt }: Pairing, flow: Flow, t: Translator): Screen {
@@ -228,10 +201,6 @@ function timer(at: number): Element {
 /** Takes the place of a code, so that the page does not jump when that arrives. */
 function placeholder(method: Pairing['method'], text?: string): Element {
   return h('p', { part: 'placeholder', class: method }, spinner(), text);
-}
-
-function accountName(account: string): Element {
-  return h('b', {}, untrusted(account));
 }
 
 function spinner(): Element {

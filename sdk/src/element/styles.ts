@@ -41,16 +41,12 @@ output {
 [part=notice] { color: var(--_warning) }
 [part=alert], .alert { color: var(--_danger) }
 [part=alert] { border: 1px solid; font-weight: 600 }
-[part=qr], .qr, [part=notice], [part=alert], output, section, button, input { border-radius: var(--_radius) }
-form, label, section, section > div { display: grid; gap: .5em }
-form, button { width: var(--_width) }
-label { text-align: start }
-button, input {
-  min-height: 2.75em; padding: .4em .8em; border: 1px solid var(--_muted);
-  background: none; color: inherit; font: inherit;
+[part=qr], .qr, [part=notice], [part=alert], output, section, button { border-radius: var(--_radius) }
+section, section > div { display: grid; gap: .5em }
+button {
+  width: var(--_width); min-height: 2.75em; padding: .4em .8em; border: 1px solid var(--_muted);
+  background: none; color: inherit; font: inherit; font-weight: 600; cursor: pointer;
 }
-input { width: 100% }
-button { font-weight: 600; cursor: pointer }
 button:hover { text-decoration: underline }
 [part~=primary] {
   border-color: var(--_accent); background: var(--_accent); color: var(--kindred-on-accent, light-dark(#fff, #04231e));

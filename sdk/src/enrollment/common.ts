@@ -70,20 +70,6 @@ export async function withKey(ctx: Context, record: DeviceRecord): Promise<Devic
   return record.key ? record : { ...record, key: await ctx.generateKey() };
 }
 
-/** Runs a device's first call. If the cluster takes no P-256 keys, it runs again with a new Ed25519 key. */
-export async function withAcceptedKey<T>(ctx: Context, call: () => Promise<T>): Promise<T> {
-  const refused = ctx.key;
-  try {
-    return await call();
-  } catch (error) {
-    if (refused.algorithm !== 'P-256' || !ctx.fallsBack(error)) throw error;
-    const key = await ctx.generateKey();
-    // Another tab may have replaced it meanwhile, and be using the new key.
-    await ctx.store.update((record) => (record.key?.publicKey === refused.publicKey ? { ...record, key } : record));
-    return call();
-  }
-}
-
 export function alreadyLinked(): KindredError {
   return new KindredError('ALREADY_LINKED', 'this device has another session; keep it, and use another storage');
 }

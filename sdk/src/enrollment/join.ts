@@ -11,7 +11,7 @@ import { sessionLost } from '../session/lost.js';
 import type { DeviceRecord, LinkedPhase, PairingPhase } from '../storage/record.js';
 import type { JoinOptions } from '../types.js';
 import { alreadyLinked, checkLifetime, describeDevice, enroll, linked, ownerHeaders } from './common.js';
-import { withAcceptedKey, withKey } from './common.js';
+import { withKey } from './common.js';
 import { cancelPairing, continues, newPairing } from './link.js';
 
 /** How long a joined device waits for the account's first listing. The session is usable without it. */
@@ -31,7 +31,7 @@ export function startJoin(ctx: Context, request: Request, signal: AbortSignal): 
       throw alreadyLinked();
     }
     await ctx.store.update((record) => withKey(ctx, record));
-    const attempt = () => withAcceptedKey(ctx, () => sendJoin(ctx, request, signal));
+    const attempt = () => sendJoin(ctx, request, signal);
     const session = await attempt().catch(async (error: unknown) => {
       if (!key || !hasReason(error, 'SIGNED_OUT')) throw error;
       // An earlier call lost its reply, and that session has ended. The cluster judges whether the login is new enough.

@@ -16,7 +16,7 @@ import { needsDiagnosis } from '../status/attach.js';
 import type { PairingPhase } from '../storage/record.js';
 import type { Pairing } from '../types.js';
 import { attemptOf } from './attempt.js';
-import { fail, linked, withAcceptedKey } from './common.js';
+import { fail, linked } from './common.js';
 
 const TICKET_VERSION_HEADER = 'kindred-ticket-version';
 
@@ -72,7 +72,7 @@ export async function runPairing(
   const isNew = !phase.ticket;
   try {
     if (phase.isCancelled && !(await isLinkedDespiteCancel(ctx, phase, signal))) throw cancelled();
-    if (isNew) phase = await withAcceptedKey(ctx, () => openTicket(ctx, phase, publish, observer, signal));
+    if (isNew) phase = await openTicket(ctx, phase, publish, observer, signal);
     const { ticket = '' } = phase;
     await storeLink(ctx, phase, await watchTicket(ctx, { ...phase, ticket, isNew }, publish, observer, signal));
   } catch (error) {

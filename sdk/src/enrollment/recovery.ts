@@ -17,7 +17,7 @@ import { toStoredRecovery } from '../session/stored-device.js';
 import { type DeviceRecord, type LinkedPhase, phaseId, type RecoveringPhase } from '../storage/record.js';
 import type { RecoverOptions } from '../types.js';
 import { alreadyLinked, checkAccount, checkEndCompanions, describeDevice, enroll, fail, linked } from './common.js';
-import { outcomeOf, ownerHeaders, withAcceptedKey, withKey } from './common.js';
+import { outcomeOf, ownerHeaders, withKey } from './common.js';
 import { cancelPairing } from './link.js';
 import { pollDelayMs } from './recovery-polling.js';
 
@@ -73,18 +73,15 @@ export function startRecovery(ctx: Context, options: RecoverOptions, signal: Abo
     }
     await ctx.store.update((record) => withKey(ctx, record));
     const endCompanions = options.endCompanions ?? false;
-    const send = () => {
-      const deviceKey = publicKeyOf(ctx.key);
-      const call = recoveryCall(ctx, AccountRecovery.method.startRecovery, account, {
-        args: argumentsOf.startRecovery(account, deviceKey, device, endCompanions),
-        message: (proof) => ({ proof, deviceKey, device: fromDescription(device), endCompanions }),
-        headers,
-      });
-      return ctx.gateway.unary(call, signal);
-    };
+    const deviceKey = publicKeyOf(ctx.key);
+    const call = recoveryCall(ctx, AccountRecovery.method.startRecovery, account, {
+      args: argumentsOf.startRecovery(account, deviceKey, device, endCompanions),
+      message: (proof) => ({ proof, deviceKey, device: fromDescription(device), endCompanions }),
+      headers,
+    });
     let next: LinkedPhase | RecoveringPhase;
     try {
-      const pending = required((await withAcceptedKey(ctx, send)).recovery, 'recovery');
+      const pending = required((await ctx.gateway.unary(call, signal)).recovery, 'recovery');
       const [id, recovery] = [hex(randomId()), toStoredRecovery(pending)];
       const primary = pending.readyInMs === 0n ? await completeNow(ctx, account, signal) : undefined;
       next = primary ?? { kind: 'recovering', id, account: options.account, recovery, attendedAt: Date.now() };

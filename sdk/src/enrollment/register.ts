@@ -7,8 +7,7 @@ import { Account } from '../gen/kindred/account/v1/account_pb.js';
 import { fromDescription } from '../session/convert.js';
 import type { LinkedPhase } from '../storage/record.js';
 import type { RegisterOptions } from '../types.js';
-import { alreadyLinked, checkAccount, describeDevice, enroll, linked, ownerHeaders } from './common.js';
-import { withAcceptedKey, withKey } from './common.js';
+import { alreadyLinked, checkAccount, describeDevice, enroll, linked, ownerHeaders, withKey } from './common.js';
 import { cancelPairing } from './link.js';
 
 export function register(ctx: Context, options: RegisterOptions, signal: AbortSignal): Promise<LinkedPhase> {
@@ -25,18 +24,16 @@ export function register(ctx: Context, options: RegisterOptions, signal: AbortSi
     // If an earlier call created the account, only its exact repeat gets the session.
     const registration = earlier?.account === options.account ? earlier : fresh;
     await ctx.store.update(async (record) => ({ ...(await withKey(ctx, record)), registration }));
-    const { session, homeRegion, authEpoch } = await withAcceptedKey(ctx, () => {
-      const { key } = ctx;
-      const deviceKey = publicKeyOf(key);
-      const call = ctx.proofs.call(Account.method.register, {
-        topic: 'account',
-        signer: () => ({ key, account, requestId: fromHex(registration.requestId) }),
-        args: argumentsOf.register(account, deviceKey, registration.device),
-        message: (proof) => ({ proof, account, deviceKey, device: fromDescription(registration.device) }),
-        headers,
-      });
-      return ctx.gateway.unary(call, signal);
-    }).catch(async (error: unknown) => {
+    const { key } = ctx;
+    const deviceKey = publicKeyOf(key);
+    const call = ctx.proofs.call(Account.method.register, {
+      topic: 'account',
+      signer: () => ({ key, account, requestId: fromHex(registration.requestId) }),
+      args: argumentsOf.register(account, deviceKey, registration.device),
+      message: (proof) => ({ proof, account, deviceKey, device: fromDescription(registration.device) }),
+      headers,
+    });
+    const { session, homeRegion, authEpoch } = await ctx.gateway.unary(call, signal).catch(async (error: unknown) => {
       if (!(error instanceof KindredError) || error.reason !== 'ACCOUNT_EXISTS') throw error;
       // The id may be free after a deletion, and a repeat of this request could get the stored refusal.
       await ctx.store.update((record) => ({ ...record, registration: undefined }));

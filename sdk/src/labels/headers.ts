@@ -30,7 +30,7 @@ export function encodeLabels(own: KindredOptions['labels'] = {}): string {
 export function withLabels(gateway: URL, send: Fetch, options: KindredOptions): Fetch {
   const app = currentApp(options);
   const labels = encodeLabels(options.labels);
-  // The older header comes first, because a proxy may allow only that.
+  // If a proxy's CORS allow list refuses these headers, the last is dropped first.
   const extra: [string, string][] = [];
   if (app) extra.push(['kindred-app', `${encode(app.platform)}/${encode(app.appVersion)}`]);
   if (labels) extra.push(['kindred-labels', labels]);

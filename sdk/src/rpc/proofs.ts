@@ -86,13 +86,11 @@ export class Proofs {
       const { nonce, cluster } = await new Scope([signal], NONCE_TIMEOUT_MS).run((signal) =>
         this.gateway.once(NonceService.method.getNonce, { subject, homeRegion }, signal),
       );
-      if (cluster.length > 0) await this.cluster(signal, hex(cluster));
+      await this.cluster(signal, hex(cluster));
       return this.keepNonce(topic, nonce);
     } catch (error) {
-      // The nodes are too old, or the gateway's allow list omits the method.
-      if (hasReason(error, 'INVALID_REQUEST', 'CALLER_NOT_ALLOWED')) {
-        this.#unsupportedUntil = performance.now() + NONCES_UNSUPPORTED_MS;
-      }
+      // The gateway's allow list omits the method.
+      if (hasReason(error, 'CALLER_NOT_ALLOWED')) this.#unsupportedUntil = performance.now() + NONCES_UNSUPPORTED_MS;
       return false;
     }
   }

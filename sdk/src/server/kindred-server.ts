@@ -181,7 +181,7 @@ export class KindredServer {
     return toAccountSessions(await this.#calls.read('list-sessions', { account }, options));
   }
 
-  /** Sets the name under which devices show the account. It needs cluster version 4. */
+  /** Sets the name under which devices show the account. */
   async setName(request: SetNameRequest, options?: CallOptions): Promise<void> {
     await this.#calls.change('set-name', request, options);
   }

@@ -49,8 +49,7 @@ function explainSignOut(error: unknown): unknown {
   if (hasReason(error, 'ACCOUNT_LOCKED')) {
     return withAdvice(error, 'the account is locked, so its companions must stay; call signOut without endCompanions');
   }
-  const unsupported = explainUnsupported(error, 'sign out the primary', 'this device stays signed in');
-  return explainIncident(unsupported, 'call signOut again with confirmIncident');
+  return explainIncident(error, 'call signOut again with confirmIncident');
 }
 
 /** `seen` names the recovery that the owner saw, because another may have replaced it since. */
@@ -67,7 +66,7 @@ export async function approveRecovery(me: Identity, tokens: Tokens, seen: string
   } catch (error) {
     // The new phone may take over before a retry gets the lost reply.
     if (hasReason(error, 'SIGNED_OUT') && endReason(me.ctx) === 'PRIMARY_REPLACED') return true;
-    throw explainUnsupported(error, 'approve a recovery', 'the new phone takes over after the waiting period');
+    throw error;
   }
 }
 
@@ -79,19 +78,4 @@ async function findByCheckCode(me: Identity, tokens: Tokens, checkCode: string, 
     'the pending recovery has another check code; check the code on the new phone, and call objectToRecovery if the ' +
     'request is not from there';
   throw new KindredError('CODE_MISMATCH', advice);
-}
-
-/** Older nodes do not know the Lifecycle service, and an older gateway does not forward it. */
-function explainUnsupported(error: unknown, action: string, meanwhile: string): unknown {
-  if (!(error instanceof KindredError)) return error;
-  const { field = 'cluster_version' } = error.metadata;
-  if (error.reason === 'INVALID_REQUEST' && field === 'cluster_version') {
-    const remedy = 'its operator must upgrade it to cluster version 3 with `kindred ctl upgrade finalize`';
-    return withAdvice(error, `this cluster cannot ${action} yet, so ${meanwhile}; ${remedy}`);
-  }
-  if (error.reason === 'CALLER_NOT_ALLOWED' && error.advice.includes('allow list')) {
-    const remedy = 'its operator must upgrade it, or add Lifecycle to its allow list';
-    return withAdvice(error, `this gateway cannot ${action}, so ${meanwhile}; ${remedy}`);
-  }
-  return error;
 }

@@ -10,17 +10,11 @@ import type { Algorithm } from '../types.js';
 import type { Identity } from './identity.js';
 
 export function rotateKey(me: Identity, algorithm: Algorithm | undefined, signal: AbortSignal): Promise<void> {
-  const rotate = async () => {
-    await me.update({ rotation: { key: await me.ctx.generateKey(algorithm), requestId: hex(randomId()) } });
-    await finish(me, signal, { isNew: true });
-  };
   return me.ctx.store.exclusive('rotation', signal, async () => {
     try {
       await finish(me, signal);
-      await rotate().catch((error: unknown) => {
-        if (algorithm || !me.ctx.fallsBack(error)) throw error;
-        return rotate();
-      });
+      await me.update({ rotation: { key: await me.ctx.generateKey(algorithm), requestId: hex(randomId()) } });
+      await finish(me, signal, { isNew: true });
     } catch (error) {
       const rotation = isCancelled(signal) && me.phase.rotation;
       if (rotation) await me.update({ rotation: { ...rotation, isCancelled: true } });

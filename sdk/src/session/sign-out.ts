@@ -53,7 +53,7 @@ function explain(tombstone: pb.Tombstone, phase: LinkedPhase): SignedOut {
 
 function actorOf({ actor, expired }: pb.Tombstone, phase: LinkedPhase): SignedOut['by'] {
   if (actor.case === 'actorOperator') return { kind: 'operator', name: printable(actor.value) };
-  // For the sake of older clients, the wire attributes an expiry to the session itself.
+  // The wire attributes an expiry to the session itself.
   if (actor.case !== 'actorSession' || expired) return { kind: 'server' };
   const id = hex(actor.value);
   const name = phase.devices.find((device) => device.id === id)?.name || undefined;

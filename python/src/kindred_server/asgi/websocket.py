@@ -36,10 +36,8 @@ class GuardedSocket:
     async def serve(self, app: App, scope: Scope, subprotocols: list[str]) -> None:
         offered = list(scope.get("subprotocols", ()))
         selected = [name for name in offered if name in subprotocols][:1]
-        # In Chromium, release 0.3.0 of the SDK offers this in place of none, and the browser insists on an answer.
-        answered = offered if offered == ["undefined"] else selected
         try:
-            session = await self._authenticate(scope, answered[0] if answered else None)
+            session = await self._authenticate(scope, selected[0] if selected else None)
         except Refusal as refusal:
             await self._refuse(refusal)
             return

@@ -72,7 +72,7 @@ class Backend:
 
     - `account` is the id as your app knows it, in 1 to 64 bytes of UTF-8.
     - `reason` is your own code for the audit trail, in 1 to 32 characters from `a-z 0-9 _ . -`.
-    - With `show_reason=True`, the devices that a call signs out get `reason` too. This needs cluster version 4.
+    - With `show_reason=True`, the devices that a call signs out get `reason` too.
     - A change is retried for 25 s, or until its task is cancelled. If it is still not confirmed, it raises a
       `BackendError` that is `retryable`. Every call is safe to repeat.
     - You can start any number of calls at once. In an event loop, 32 of each kind run at a time, and the 25 s do not
@@ -100,7 +100,7 @@ class Backend:
         return await self._call("list-sessions", {"account": account}, _session_list, is_read=True)
 
     async def set_name(self, account: str, name: str) -> None:
-        """Sets the name under which devices show the account. An empty name removes it. It needs cluster version 4.
+        """Sets the name under which devices show the account. An empty name removes it.
 
         The name has at most 256 bytes of UTF-8, and no control or bidirectional override characters.
         """

@@ -12,7 +12,7 @@ CLOCK_STEP_MS_MAX = 60_000
 
 class NonceSource:
     def __init__(self, clock: Clock) -> None:
-        # The first issues nonces. Nodes of release 0.3.0 send none.
+        # The first issues nonces.
         self.keys: list[bytes] = []
         self._clock = clock
         # When each key was last in a checkpoint. A removed one stays until its nonces have expired.

@@ -12,7 +12,7 @@ export interface AccountChange {
 
 /** A change that signs devices out, and the argument of {@link KindredServer.revokeAccess}. */
 export interface EndSessionsRequest extends AccountChange {
-  /** Gives `reason` to the signed-out devices, as `appReason`. It needs cluster version 4. The default is false. */
+  /** Gives `reason` to the signed-out devices, as `appReason`. The default is false. */
   showReason?: boolean;
 }
 

@@ -17,7 +17,7 @@ export interface EventSession extends EventDevice {
   id: string;
   /** Tells the account's phone from the devices that were linked to it. */
   role: Role;
-  /** Whether the device joined by a login, without an approval. Nodes of release 0.3.0 omit it. */
+  /** Whether the device joined by a login, without an approval. */
   joined?: boolean;
   /** The time from the link until the session expires. It is 0 or absent if there is no limit. */
   lifetime_ms?: number;

@@ -4,7 +4,7 @@ import type { Clock } from './clock.js';
 
 /** The time and the secrets of DPoP nonces. Both come from the cluster, so that the processes of an app agree. */
 export class NonceSource {
-  /** The first issues nonces. Nodes of release 0.3.0 send none. */
+  /** The first issues nonces. */
   secrets: Uint8Array[] = [];
   readonly #clock: Clock;
   /** When each secret was last in a checkpoint. A removed one stays until its nonces have expired. */

@@ -17,7 +17,7 @@ const LOOPBACK_ORIGIN = /^https?:\/\/(localhost|127\.0\.0\.1|\[::1\])(:\d+)?$/;
 
 /** `ownOrigin` is the origin of this app's web pages. */
 export function assess(context: RequestContext | undefined, ownOrigin: string): Risk {
-  // The cluster is older, or the request did not pass a public gateway. Nothing is known about the requester.
+  // The request did not pass a public gateway, so nothing is known about the requester.
   if (!context) return { level: 'caution', mismatches: ['unknown-network'] };
   const { origin, place, approverPlace, sameNetwork } = context;
   // On the computer that runs `kindred dev`, this demo and the developer's own app are on localhost. A real app would

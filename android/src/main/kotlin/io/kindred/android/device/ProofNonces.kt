@@ -42,7 +42,7 @@ internal class ProofNonces(private val gateway: Gateway) {
                 val call = PlainCall(Methods.GET_NONCE, request(topic).build())
                 keep(topic, gateway.once(call, operation.step(gateway.optionalStep)).nonce)
             } catch (_: KindredException) {
-                // An older cluster lacks GetNonce. NONCE_STALE then brings the nonce.
+                // The call goes ahead, and NONCE_STALE then brings the nonce.
             }
         }
         return latest[topic]?.nonce ?: ByteString.EMPTY

@@ -78,7 +78,7 @@ internal suspend fun Identity.approveRecovery(seen: String): Boolean {
     } catch (error: KindredException) {
         // The new phone may take over before a retry gets the lost reply.
         if (error is KindredException.SignedOut && error.signOut.reason == SignOut.Cause.PRIMARY_REPLACED) return true
-        throw explainUnsupported(error, "approve a recovery", "the new phone takes over after the waiting period")
+        throw error
     }
 }
 
@@ -152,9 +152,7 @@ private suspend fun Identity.signOutPrimary(endCompanions: Boolean, headers: Map
                 throw error.withAdvice("the account is locked, so its companions must stay; omit endCompanions")
             }
             // A conflict is stored under its request id, so the next attempt is a new call.
-            if (error.reason != Reason.SET_VERSION_CONFLICT) {
-                throw explainUnsupported(error, "sign out the primary", "this device stays signed in")
-            }
+            if (error.reason != Reason.SET_VERSION_CONFLICT) throw error
         }
     }
     throw KindredException.Unavailable(Reason.SET_VERSION_CONFLICT, "the devices keep changing; call signOut again")
@@ -175,13 +173,4 @@ internal suspend fun Client.deleteAccount() {
 
 private suspend fun Identity.applyOwnTombstone(tombstones: List<Tombstone>) {
     if (tombstones.none { applyTombstone(it) }) throw incompleteReply("tombstone for this session")
-}
-
-/** Older nodes do not know the Lifecycle service, and an older gateway does not forward it. */
-private fun explainUnsupported(error: KindredException, action: String, meanwhile: String): KindredException {
-    if (error.reason == Reason.INVALID_REQUEST && (error.metadata["field"] ?: "cluster_version") == "cluster_version") {
-        return error.withAdvice("this cluster cannot $action yet, so $meanwhile; its operator must upgrade it")
-    }
-    if (error.reason != Reason.CALLER_NOT_ALLOWED || "allow list" !in error.advice) return error
-    return error.withAdvice("this gateway cannot $action, so $meanwhile; its operator must allow Lifecycle")
 }
