@@ -40,6 +40,6 @@ fun main(args: Array<String>): Unit = runBlocking {
         check(actual.sorted() == expected.sorted()) { "The account has $actual, not ${expected.toList()}" }
     }
     expectSessions(phone, laptop)
-    restarted.unlink(laptop)
+    reviewDevices(restarted) { name -> name == "laptop" }
     expectSessions(phone)
 }

@@ -1,18 +1,11 @@
 package io.kindred.android
 
-import io.kindred.android.support.Cluster
 import io.kindred.android.support.DEADLINE
 import io.kindred.android.support.Program
 import io.kindred.android.support.json
-import io.kindred.android.support.newAccount
 import io.kindred.android.support.newDirectory
 import io.kindred.android.support.test
 import io.kindred.android.support.text
-import io.kindred.compatibility.v040.MemoryKeys
-import io.kindred.compatibility.v040.link
-import io.kindred.compatibility.v040.openKindred
-import io.kindred.compatibility.v040.reviewDevices
-import io.kindred.compatibility.v040.signIn
 import io.kindred.conformance.FileKeys
 import kotlinx.coroutines.flow.first
 import org.junit.Assert.assertEquals
@@ -22,19 +15,9 @@ import java.io.File
 import java.nio.file.Files
 import java.nio.file.attribute.PosixFilePermission
 
-/** What each release stored still opens, and the examples in the last release's manual still run. */
+/** What each release of the library stored still opens. */
 class CompatibilityTest {
     private val directory = newDirectory()
-
-    @Test
-    fun `the released examples link and unlink a device`() = test {
-        val phone = openKindred(Cluster.url, directory, MemoryKeys())
-        val session = signIn(phone, newAccount(), jwt = null)
-        val laptop = Cluster.companion { link(phone, it.field("qr")) { request -> request.device.name == "laptop" } }
-        assertEquals(listOf(session.id, laptop), phone.account().devices.map { it.id })
-        reviewDevices(phone) { name -> name == "laptop" }
-        assertEquals(session.id, phone.account().devices.single().id)
-    }
 
     @Test
     fun `devices stored by 0_3_0 continue where they were`() = test {
