@@ -13,7 +13,15 @@ interface SearchResult {
 
 declare const elasticlunr: {
   tokenizer(query: string): string[];
+  /** Returns nothing for a word that the index omits. */
+  stopWordFilter(word: string): string | undefined;
+  stemmer: (word: string) => string;
   Index: { prototype: { search(query: string, options: object): SearchResult[] } };
+};
+
+declare let Mark: new (content: Element) => {
+  mark(words: string[], options: object): void;
+  markRegExp(pattern: RegExp, options: object): void;
 };
 
 declare const mermaid: {

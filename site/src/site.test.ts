@@ -56,6 +56,9 @@ void test('search puts the guide before the references', async () => {
     backup: 'back-up-and-restore',
     'restore a backup': 'back-up-and-restore',
     'rotate keys': 'rotate-keys',
+    'Single server': 'one-machine',
+    'install on one machine': 'one-machine',
+    'get the debian package': 'one-machine',
   };
   for (const [query, guide] of Object.entries(expected)) {
     await visit(page, `index.html?search=${query}`);
@@ -63,6 +66,30 @@ void test('search puts the guide before the references', async () => {
     await page.waitForLoadState();
     assert.match(page.url(), new RegExp(`/how-to/${guide}.html`));
   }
+});
+
+void test('search highlights only the starts of words, and no word that the index omits', async () => {
+  const distinct = async (selector: string, length: number) => {
+    const texts = await page.locator(selector).allTextContents();
+    return [...new Set(texts.map((text) => text.toLowerCase().slice(0, length)))].sort();
+  };
+  await visit(page, 'index.html?search=restore a backup');
+  const first = page.locator('#mdbook-searchresults a').first();
+  await first.waitFor();
+  assert.deepEqual(await distinct('.teaser em', 6), ['backup', 'restor']);
+  await first.click();
+  await page.locator('mark').first().waitFor();
+  assert.deepEqual(await distinct('mark', Infinity), ['backup', 'restore']);
+
+  await visit(page, 'how-to/one-machine.html?highlight=one');
+  const before = await page.locator('mark').evaluateAll((marks) => marks.map((it) => it.previousSibling?.textContent));
+  assert.ok(before.length > 0 && !before.some((text) => text?.endsWith('ph')));
+});
+
+void test('the steps of a restore name the command of a machine with setup', async () => {
+  await visit(page, 'how-to/back-up-and-restore.html');
+  await page.getByRole('link', { name: 'kindred setup restore' }).click();
+  await page.waitForURL(/one-machine.html#restore$/);
 });
 
 void test('search finds a part of a dotted name', async () => {

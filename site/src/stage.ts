@@ -41,7 +41,7 @@ export class Stage {
 
     this.copy('site/book.toml', '../book.toml');
     this.copy('site/theme', '../theme');
-    this.copy('site/theme/ranking.js', 'ranking.js');
+    for (const script of ['ranking.js', 'highlighting.js']) this.copy(`site/theme/${script}`, script);
     this.copy('web/public/icon.svg', '../theme/favicon.svg');
     this.copy(join(MERMAID, 'dist/mermaid.tiny.js'), 'mermaid/mermaid.js');
     this.copy(join(MERMAID, 'LICENSE'), 'mermaid/LICENSE');

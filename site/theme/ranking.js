@@ -11,7 +11,10 @@ function installRanking() {
     [/^(CONTRIBUTING|testing)/, 0.4],
     [/^(reference|design)\//, 0.6],
   ];
-  /** Multiplies a section's score for each word of the query that it contains. */
+  /**
+   * Multiplies a section's score for each word of the query that it contains, and for each pair of adjacent words. A
+   * pair in its heading counts twice.
+   */
   const WORD_BOOST = 4;
   /** Multiplies the score of a section whose heading has the query, if the index omits a word such as "why". */
   const HEADING_BOOST = 16;
@@ -30,6 +33,16 @@ function installRanking() {
     const words = (text) => ` ${text.toLowerCase()} `.replace(/[\s./]+/g, ' ');
     if (words(title).includes(words(query))) return Match.SUBJECT;
     return `${title} ${body}`.toLowerCase().includes(query.toLowerCase()) ? Match.MENTION : Match.NONE;
+  };
+
+  /**
+   * The index does not know the order of words, by which "single server" differs from "single sign-on server".
+   * @type {(query: string, text: string) => number}
+   */
+  const adjacentPairs = (query, text) => {
+    const plain = text.toLowerCase().replace(/\s+/g, ' ');
+    const words = query.toLowerCase().trim().split(/\s+/);
+    return words.slice(1).filter((word, index) => plain.includes(`${words[index]} ${word}`)).length;
   };
 
   /**
@@ -58,8 +71,9 @@ function installRanking() {
       const url = search.doc_urls[Number(result.ref)] ?? '';
       const weight = WEIGHTS.find(([pages]) => pages.test(url))?.[1] ?? 1;
       const words = sectionsByWord.filter((sections) => sections.has(result.ref)).length;
-      result.score *=
-        weight * WORD_BOOST ** words * (hasOmittedWord && result.match === Match.SUBJECT ? HEADING_BOOST : 1);
+      const headingBoost = hasOmittedWord && result.match === Match.SUBJECT ? HEADING_BOOST : 1;
+      const pairs = 2 * adjacentPairs(query, result.doc.title) + adjacentPairs(query, result.doc.body);
+      result.score *= weight * WORD_BOOST ** (words + pairs) * headingBoost;
     }
     const isName = NAME.test(query);
     return results.sort((a, b) => (isName ? b.match - a.match : 0) || b.score - a.score);
