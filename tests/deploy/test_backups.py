@@ -58,7 +58,7 @@ def test_production_needs_a_location_or_a_refusal(profile: str | None) -> None:
 @pytest.mark.parametrize(
     ("values", "cause"),
     [
-        # The defaults of release 0.4.0, which `--reuse-values` carries along.
+        # A copy of the last release's values.yaml has these.
         ({"backup": {"enabled": False, "location": ""}}, "backup.location is not set"),
         ({"backup": {**BUCKET, "enabled": False}}, "no other region's release can save"),
         ({"backup": {"enabled": True}}, "need backup.location"),
@@ -224,6 +224,12 @@ def test_a_restore_leaves_out_the_archive_only_on_request(is_lost: bool) -> None
     objects = render({**RESTORE, "restore": {**RESTORE["restore"], "withoutArchive": is_lost}})
     flags = [flag for _, pod in pod_templates(objects) for it in containers(pod["spec"]) for flag in it.get("args", [])]
     assert ("--without-archive" in flags) == is_lost
+
+
+def test_a_second_restore_names_its_backup_and_the_last_incarnation() -> None:
+    objects = render({**RESTORE, "restore": {**RESTORE["restore"], "name": "earlier", "afterIncarnation": 16}})
+    restore = pod_spec(objects, "kindred")["initContainers"][0]
+    assert {"--name=earlier", "--after-incarnation=16"} <= set(restore["args"])
 
 
 @pytest.mark.parametrize("archive", ["", "s3://bucket/copy"])

@@ -1,4 +1,4 @@
-"""The kustomize base agrees with the chart, and with what release 0.1.0 left in a cluster."""
+"""The kustomize base agrees with the chart, and keeps the names and fields that an installation cannot change."""
 
 import pytest
 from manifests import Object, configurations, kustomize, named, pod_spec, render

@@ -144,7 +144,7 @@ class Machine:
 
 @pytest.fixture(scope="module")
 def trial_secrets(tmp_path_factory: pytest.TempPathFactory) -> list[Object]:
-    """The Secrets that release 0.1.0 documents."""
+    """The Secrets of the base, with a certificate for each pod."""
     directory = tmp_path_factory.mktemp("secrets")
     run(program(), "keys", "new", "--regions=main", "--out", directory / "keys")
     run(program(), "certificates", "--nodes=kindred-0,kindred-1,kindred-2,kindred-4", "--out", directory / "tls")

@@ -124,7 +124,7 @@ def test_envoy_gateway_may_hold_a_request_for_every_stream_of_the_gateways(every
     ("values", "flag"),
     [
         ({}, "--require-dpop"),
-        # The default of release 0.4.0, which `--reuse-values` and a copy of its values.yaml carry along.
+        # A copy of the last release's values.yaml has this.
         ({"requireDpop": False}, "--require-dpop"),
         ({"allowBearerTokens": True}, "--allow-bearer-tokens"),
     ],

@@ -6,7 +6,6 @@ For a shell in a kept cluster: scripts/local-kubernetes run ~/.cache/kindred/kub
 variables:
   KINDRED_BIN            by default, the binary that `make` builds
   KINDRED_CHAOS_BIN      by default, kindred-chaos beside it
-  KINDRED_PREVIOUS_BIN   by default, release 0.1.0 from scripts/build-previous
   NGINX_BIN              by default, the installed NGINX or the one that scripts/setup fetches
   LOAD_ACCOUNTS          concurrently active accounts; by default 4
 """
@@ -24,7 +23,6 @@ from harness.paths import CACHE, CLUSTER, ROOT
 from scenarios import SCENARIOS
 
 LOCAL_KUBERNETES = str(ROOT / "scripts/local-kubernetes")
-FIRST_RELEASE = "f484e6e"
 # Five replicas on separate machines, and a spare for a drain. A run uses about 55 volumes.
 SETTINGS = {"NODES": "6", "VOLUMES": "120", "DNS_SECONDS": "30", "SYNC_SECONDS": "10"}
 CA_BUNDLE = "etc/ssl/certs/ca-certificates.crt"
@@ -58,12 +56,10 @@ def program(variable: str, default: Path) -> Path:
 def find_programs() -> dict[str, Path]:
     built = Path(os.environ.get("CARGO_TARGET_DIR", CACHE / "target")) / "debug"
     kindred = program("KINDRED_BIN", built / "kindred")
-    previous = os.environ.get("KINDRED_PREVIOUS_BIN") or script("scripts/build-previous", FIRST_RELEASE)
     nginx = shutil.which("nginx", path=f"{os.environ['PATH']}:/usr/sbin") or CACHE / "nginx/usr/sbin/nginx"
     return {
         "kindred": kindred,
         "kindred-chaos": program("KINDRED_CHAOS_BIN", kindred.with_name("kindred-chaos")),
-        "kindred-0.1.0": program("KINDRED_PREVIOUS_BIN", Path(previous)),
         "nginx": program("NGINX_BIN", Path(nginx)),
         "helm": Path(script("scripts/tool", "helm")),
         "weed": Path(script("scripts/tool", "weed")),
@@ -83,8 +79,8 @@ def load_images(programs: dict[str, Path], scratch: Path) -> None:
     base = scratch / "base"
     (base / CA_BUNDLE).parent.mkdir(parents=True)
     shutil.copy(Path("/", CA_BUNDLE), base / CA_BUNDLE)
-    for tag, name in {"current": "kindred", "next": "kindred", "0.1.0": "kindred-0.1.0"}.items():
-        load(f"kindred:{tag}", programs[name], files=str(base))
+    for tag in ("current", "next"):
+        load(f"kindred:{tag}", programs["kindred"], files=str(base))
     config = scratch / "files/etc/nginx/nginx.conf"
     config.parent.mkdir(parents=True)
     config.write_text(NGINX_CONFIG)

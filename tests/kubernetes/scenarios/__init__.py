@@ -22,7 +22,6 @@ SCENARIOS = {
     for run in (
         chart.quick_start,
         kustomize.kustomize,
-        kustomize.first_release_to_base,
         chart.install,
         gateways.gateways,
         # Before any `rollout restart`, whose annotation a new StatefulSet would lack.
@@ -47,7 +46,6 @@ SCENARIOS = {
         disasters.removals_survive,
         disasters.restore_with_gateways,
         chart.second_rendering,
-        kustomize.first_release_to_helm,
         chart.regions,
         chart.add_region,
     )

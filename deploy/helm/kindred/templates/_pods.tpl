@@ -136,16 +136,16 @@ volumes:
 
 {{/* Either variable turns off the search for the system's CAs, so the second names them again. */}}
 {{- define "kindred.caEnv" -}}
-{{- if (.Values.caBundle).configMap }}
+{{- if .Values.caBundle.configMap }}
 - name: SSL_CERT_FILE
-  value: /etc/kindred/ca-bundle/{{ .Values.caBundle.key | default "ca.crt" }}
+  value: /etc/kindred/ca-bundle/{{ .Values.caBundle.key }}
 - name: SSL_CERT_DIR
   value: /etc/ssl/certs
 {{- end }}
 {{- end }}
 
 {{- define "kindred.caMount" -}}
-{{- if (.Values.caBundle).configMap }}
+{{- if .Values.caBundle.configMap }}
 - name: ca-bundle
   mountPath: /etc/kindred/ca-bundle
   readOnly: true
@@ -153,8 +153,8 @@ volumes:
 {{- end }}
 
 {{- define "kindred.caVolume" -}}
-{{- with (.Values.caBundle).configMap }}
-{{- $key := $.Values.caBundle.key | default "ca.crt" }}
+{{- with .Values.caBundle.configMap }}
+{{- $key := $.Values.caBundle.key }}
 - name: ca-bundle
   configMap:
     name: {{ quote . }}

@@ -24,7 +24,7 @@
   {{- end }}
 {{- end }}
 
-{{- if and (.Values.backend).plaintext (.Values.backend).tlsSecret }}
+{{- if and .Values.backend.plaintext .Values.backend.tlsSecret }}
   {{- fail "backend.plaintext and backend.tlsSecret contradict each other: remove one" }}
 {{- end }}
 

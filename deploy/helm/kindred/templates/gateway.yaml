@@ -5,7 +5,7 @@
 {{- $nonceSecret := $gateway.nonceKeySecret | default (printf "%s-gateway-nonce" (include "kindred.name" .)) }}
 {{- $links := $gateway.links | default dict }}
 {{- $origins := $gateway.allowOrigins | default list }}
-{{- if and (.Values.oidc).enabled .Values.oidc.issuer (not (has "*" $origins)) }}
+{{- if and .Values.oidc.enabled .Values.oidc.issuer (not (has "*" $origins)) }}
   {{- $origins = append $origins (regexFind "^https?://[^/]+" .Values.oidc.issuer) | uniq }}
 {{- end }}
 {{- $optionalFlags := dict

@@ -28,7 +28,7 @@ spec:
     - ports: [{port: 7402}]
       from: {{- toYaml . | nindent 8 }}
     {{- end }}
-    {{- if ($.Values.backend).enabled }}
+    {{- if $.Values.backend.enabled }}
     - ports: [{port: 7404}]
       from:
         - podSelector:

@@ -1,23 +1,22 @@
-{{- /* `helm upgrade --reuse-values` from an earlier release has none of the defaults in values.yaml. */}}
-{{- $probe := .Values.probe | default dict }}
+{{- $probe := .Values.probe }}
 {{- if $probe.enabled }}
 {{- $metadata := include "kindred.metadata" (list . "kindred-probe" "-probe") }}
 {{- $selector := include "kindred.selector" (list . "kindred-probe") }}
-{{- $login := $probe.login | default "none" }}
+{{- $login := $probe.login }}
 {{- $url := $probe.url | default (join "," .Values.gateway.publicUrl | splitList "," | first) }}
 {{- $flags := dict
   "url" (required "the probe needs probe.url or gateway.publicUrl" $url)
   "origin" (required "the probe needs probe.origin, the origin of your web app" $probe.origin)
   "account" $probe.account
   "api-url" $probe.apiUrl
-  "interval" ($probe.interval | default "30s")
+  "interval" $probe.interval
   "timeout" $probe.timeout
 }}
 {{- if eq $login "oauth" }}
-  {{- $_ := set $flags "oauth-token-url" (required "probe.login=oauth needs probe.oauth.tokenUrl" ($probe.oauth).tokenUrl) }}
-  {{- $_ = set $flags "oauth-client-id" (required "probe.login=oauth needs probe.oauth.clientId" ($probe.oauth).clientId) }}
+  {{- $_ := set $flags "oauth-token-url" (required "probe.login=oauth needs probe.oauth.tokenUrl" $probe.oauth.tokenUrl) }}
+  {{- $_ = set $flags "oauth-client-id" (required "probe.login=oauth needs probe.oauth.clientId" $probe.oauth.clientId) }}
   {{- $_ = set $flags "oauth-client-secret-file" "/etc/kindred/probe/client-secret" }}
-{{- else if $probe.oauth | default dict | values | compact }}
+{{- else if $probe.oauth | values | compact }}
   {{- fail "probe.oauth needs probe.login=oauth" }}
 {{- else if eq $login "token" }}
   {{- $_ := set $flags "login-file" "/etc/kindred/probe/token" }}
@@ -47,7 +46,7 @@ spec:
       {{- include "kindred.pod" (list . "-probe" $probe) | nindent 6 }}
       containers:
         - name: probe
-          {{- include "kindred.container" (list . ($probe.resources | default .Values.tools.resources)) | nindent 10 }}
+          {{- include "kindred.container" (list . $probe.resources) | nindent 10 }}
           args:
             - probe
             - --listen-operations=0.0.0.0:7481
@@ -57,7 +56,7 @@ spec:
             - {{ printf "--%s=%s" $flag . | quote }}
             {{- end }}
             {{- end }}
-            {{- range $name, $value := ($probe.oauth).params }}
+            {{- range $name, $value := $probe.oauth.params }}
             - {{ printf "--oauth-param=%s=%s" $name $value | quote }}
             {{- end }}
             {{- range $probe.extraArgs }}
@@ -77,7 +76,7 @@ spec:
       volumes:
         - name: probe
           secret:
-            secretName: {{ $probe.existingSecret | default "kindred-probe" | quote }}
+            secretName: {{ $probe.existingSecret | quote }}
             defaultMode: 0400
         {{- include "kindred.caVolume" . | indent 8 }}
         {{- include "kindred.items" $probe.extraVolumes | indent 8 }}

@@ -37,7 +37,7 @@ each command is a container.
 {{- $isScheduled := eq $kind "scheduled" -}}
 {{- $name := include "kindred.name" $ -}}
 {{- $backup := $.Values.backup -}}
-{{- $hasProvider := and $isScheduled ($.Values.oidc).enabled -}}
+{{- $hasProvider := and $isScheduled $.Values.oidc.enabled -}}
 {{- $sharesVolume := and $hasProvider (include "kindred.oidcHasVolume" $) -}}
 
 {{- /* A directory is always on a claim, without which no pod starts. So it is never the path of a missing volume. */ -}}

@@ -28,8 +28,8 @@ node trust these CAs for its webhooks.
 */}}
 {{- define "kindred.storageEnv" -}}
 {{- $variables := deepCopy .Values.backup.env -}}
-{{- if and (.Values.caBundle).configMap (not $variables.AWS_CA_BUNDLE) -}}
-  {{- $_ := set $variables "AWS_CA_BUNDLE" (print "/etc/kindred/ca-bundle/" (.Values.caBundle.key | default "ca.crt")) -}}
+{{- if and .Values.caBundle.configMap (not $variables.AWS_CA_BUNDLE) -}}
+  {{- $_ := set $variables "AWS_CA_BUNDLE" (print "/etc/kindred/ca-bundle/" .Values.caBundle.key) -}}
 {{- end -}}
 {{- toJson $variables -}}
 {{- end }}

@@ -17,7 +17,7 @@
   {{- fail "backup.enabled is false, and no other region's release can save the backups: set backup.enabled=auto, or decline backups with backup.location=none" }}
 {{- end }}
 
-{{- if and (.Values.oidc).enabled (include "kindred.oidcHasVolume" .) (include "kindred.archives" .) (not (include "kindred.savesBackups" .)) }}
+{{- if and .Values.oidc.enabled (include "kindred.oidcHasVolume" .) (include "kindred.archives" .) (not (include "kindred.savesBackups" .)) }}
   {{- fail "only this release can back up the volume of its OpenID Connect provider: set backup.enabled=true here, and to false in the other regions" }}
 {{- end }}
 
@@ -61,7 +61,7 @@
   {{- if or (not $restore.enabled) (ne (int .Values.replicas) 1) $restore.nodes (not (include "kindred.isFirstRegion" .)) }}
     {{- fail (printf "a drill restores onto one node: %s" $advice) }}
   {{- end }}
-  {{- if or .Values.gateway.enabled (.Values.oidc).enabled (.Values.probe).enabled (ne .Values.service.type "ClusterIP") }}
+  {{- if or .Values.gateway.enabled .Values.oidc.enabled .Values.probe.enabled (ne .Values.service.type "ClusterIP") }}
     {{- fail (printf "a drill must not take your users' requests, or log them out of your apps: %s" $advice) }}
   {{- end }}
 {{- end }}

@@ -9,7 +9,7 @@ spec:
   jobTemplate:
     spec:
       backoffLimit: 2
-      {{- if (.Values.oidc).enabled }}
+      {{- if .Values.oidc.enabled }}
       # Without the provider's state, each retry would save the cluster again.
       podFailurePolicy:
         rules:
@@ -18,7 +18,7 @@ spec:
       {{- end }}
       activeDeadlineSeconds: {{ int .Values.backup.deadlineSeconds }}
       template: {{- include "kindred.backupPod" (list . "scheduled") | nindent 8 }}
-{{- if (.Values.oidc).enabled }}
+{{- if .Values.oidc.enabled }}
 ---
 apiVersion: batch/v1
 kind: CronJob

@@ -28,7 +28,7 @@ has the Services' names, for clients that verify the host name.
 {{- $ := first . -}}
 {{- $names := list (printf "%s.%s" (index . 1) (include "kindred.identityDomain" $)) -}}
 {{- if eq (index . 1) "node" -}}
-  {{- range ($.Values.backend).enabled | default false | ternary (list "" "-backend") (list "") -}}
+  {{- range $.Values.backend.enabled | ternary (list "" "-backend") (list "") -}}
     {{- $name := print (include "kindred.name" $) . -}}
     {{- $host := printf "%s.%s" $name $.Release.Namespace -}}
     {{- $names = concat $names (list $name $host (print $host ".svc") (print $host ".svc." $.Values.clusterDomain)) -}}

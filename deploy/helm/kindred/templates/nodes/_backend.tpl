@@ -1,6 +1,6 @@
-{{/* The backend listener and the webhooks. The values of an earlier release have neither `backend` nor `webhooks`. */}}
+{{/* The backend listener and the webhooks. */}}
 {{- define "kindred.backendSettings" -}}
-{{- if (.Values.backend).enabled }}
+{{- if .Values.backend.enabled }}
 {{- with .Values.backend }}
 
 [backend]
@@ -9,9 +9,9 @@ keys = "/etc/kindred/backend/keys"
 certificate = "/etc/kindred/backend-tls/tls.crt"
 key = "/etc/kindred/backend-tls/tls.key"
 {{- end }}
-plaintext = {{ .plaintext | default false }}
-changes_per_minute = {{ .changesPerMinute | default 60 | int }}
-changes_per_day = {{ .changesPerDay | default 10000 | int }}
+plaintext = {{ .plaintext }}
+changes_per_minute = {{ .changesPerMinute | int }}
+changes_per_day = {{ .changesPerDay | int }}
 {{- end }}
 {{- end }}
 {{- range $name, $webhook := .Values.webhooks }}
@@ -32,9 +32,8 @@ ca = "/etc/kindred/webhook-cas/{{ $name }}/ca.crt"
 {{- define "kindred.backendFiles" -}}
 {{- $files := list -}}
 {{- $secrets := list -}}
-{{- if (.Values.backend).enabled -}}
-  {{- $keys := .Values.backend.keysSecret | default "kindred-backend-keys" -}}
-  {{- $secrets = append $secrets (list "backend" "backend" $keys) -}}
+{{- if .Values.backend.enabled -}}
+  {{- $secrets = append $secrets (list "backend" "backend" .Values.backend.keysSecret) -}}
   {{- with .Values.backend.tlsSecret }}{{ $secrets = append $secrets (list "backend-tls" "backend-tls" .) }}{{ end -}}
 {{- end -}}
 {{- range $name, $webhook := .Values.webhooks -}}

@@ -12,7 +12,7 @@ gateway = "0.0.0.0:7400"
 node = "0.0.0.0:7401"
 operations = "0.0.0.0:7402"
 web = "0.0.0.0:7403"
-{{- if (.Values.backend).enabled }}
+{{- if .Values.backend.enabled }}
 backend = "0.0.0.0:7404"
 {{- end }}
 

@@ -30,7 +30,7 @@ spec:
     - name: node
       port: 7401
       targetPort: node
-{{- if (.Values.backend).enabled }}
+{{- if .Values.backend.enabled }}
 ---
 # Apart from the first Service, whose type may expose it outside the cluster.
 apiVersion: v1

@@ -121,7 +121,7 @@ spec:
               containerPort: 7402
             - name: web
               containerPort: 7403
-            {{- if (.Values.backend).enabled }}
+            {{- if .Values.backend.enabled }}
             - name: backend
               containerPort: 7404
             {{- end }}

@@ -18,20 +18,20 @@ certificate of its own, whose CA is public or in `caBundle`.
 
 {{/* The provider's configuration, as JSON. */}}
 {{- define "kindred.oidcConfig" -}}
-{{- if not (.Values.backend).enabled -}}
+{{- if not .Values.backend.enabled -}}
   {{- fail "the OpenID Connect provider needs backend.enabled" -}}
 {{- end -}}
-{{- $scheme := ternary "http" "https" (.Values.backend.plaintext | default false) -}}
+{{- $scheme := ternary "http" "https" .Values.backend.plaintext -}}
 {{- $kindred := dict
   "gateway_url" (join "," .Values.gateway.publicUrl | splitList "," | first)
   "backend_url" (list (printf "%s://%s-backend:7404" $scheme (include "kindred.name" .)))
 -}}
 {{- if include "kindred.oidcTrust" . | fromJson }}{{ $_ := set $kindred "ca_file" "/etc/kindred/trust/ca.crt" }}{{ end -}}
-{{- $config := mergeOverwrite (dict "kindred" $kindred) (deepCopy (.Values.oidc.config | default dict)) -}}
+{{- $config := mergeOverwrite (dict "kindred" $kindred) (deepCopy .Values.oidc.config) -}}
 {{- $_ := set $config "issuer" (required "the OpenID Connect provider needs oidc.issuer" .Values.oidc.issuer) -}}
 {{- $_ = required "the OpenID Connect provider needs gateway.publicUrl" $config.kindred.gateway_url -}}
 {{- $lacksProxy := and (hasPrefix "https:" $config.issuer) (not (hasKey $config "trusted_proxies")) -}}
-{{- if or $lacksProxy (and (.Values.oidc.ingress).enabled (not $config.trusted_proxies)) -}}
+{{- if or $lacksProxy (and .Values.oidc.ingress.enabled (not $config.trusted_proxies)) -}}
   {{- fail "the OpenID Connect provider is behind a proxy that it does not trust, so all clients would share one address and its rate limits: list the proxy's pod network in oidc.config.trusted_proxies" -}}
 {{- end -}}
 {{- range $config.clients -}}

@@ -1,6 +1,6 @@
 {{/* Not empty if the provider keeps its database on a volume. */}}
 {{- define "kindred.oidcHasVolume" -}}
-{{ if eq (.Values.oidc.database | default "sqlite") "sqlite" }}true{{ end }}
+{{ if eq .Values.oidc.database "sqlite" }}true{{ end }}
 {{- end }}
 
 {{/* The file in which the provider's database passes to a backup, or from one. */}}
@@ -16,9 +16,9 @@
 {{- define "kindred.oidcContainer" -}}
 {{- $ := first . -}}
 {{- $oidc := $.Values.oidc -}}
-{{- $secret := $oidc.existingSecret | default "kindred-oidc" -}}
+{{- $secret := $oidc.existingSecret -}}
 {{- $hasVolume := not (empty (include "kindred.oidcHasVolume" $)) -}}
-{{ include "kindred.container" (list $ ($oidc.resources | default dict) ($oidc.repository | default "kindred-oidc")) }}
+{{ include "kindred.container" (list $ $oidc.resources $oidc.repository) }}
 args: {{ append (rest .) "--config=/etc/kindred/oidc/config.json" | toJson }}
 {{ include "kindred.envFrom" (list $secret) }}
 env:
@@ -28,9 +28,9 @@ env:
     valueFrom:
       secretKeyRef: {name: {{ quote $secret }}, key: {{ . }}}
   {{- end }}
-  {{- if ($.Values.caBundle).configMap }}
+  {{- if $.Values.caBundle.configMap }}
   - name: NODE_EXTRA_CA_CERTS
-    value: /etc/kindred/ca-bundle/{{ $.Values.caBundle.key | default "ca.crt" }}
+    value: /etc/kindred/ca-bundle/{{ $.Values.caBundle.key }}
   {{- end }}
 volumeMounts:
   - {name: oidc-config, mountPath: /etc/kindred/oidc, readOnly: true}

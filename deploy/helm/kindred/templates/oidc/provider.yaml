@@ -1,10 +1,9 @@
-{{- /* `helm upgrade --reuse-values` from an earlier release has none of the defaults in values.yaml. */}}
-{{- $oidc := .Values.oidc | default dict }}
+{{- $oidc := .Values.oidc }}
 {{- if $oidc.enabled }}
 {{- $name := printf "%s-oidc" (include "kindred.name" .) }}
 {{- $metadata := include "kindred.metadata" (list . "kindred-oidc" "-oidc") }}
 {{- $config := include "kindred.oidcConfig" . }}
-{{- $replicas := $oidc.replicas | default 1 | int }}
+{{- $replicas := $oidc.replicas | int }}
 {{- $hasVolume := not (empty (include "kindred.oidcHasVolume" .)) }}
 {{- $restores := not (empty (include "kindred.restoresProvider" .)) }}
 {{- $storage := ternary .Values.backup dict $restores }}
@@ -31,12 +30,12 @@ metadata:
     helm.sh/resource-policy: keep
 spec:
   accessModes: [ReadWriteOnce]
-  {{- with ($oidc.storage).className }}
+  {{- with $oidc.storage.className }}
   storageClassName: {{ quote . }}
   {{- end }}
   resources:
     requests:
-      storage: {{ ($oidc.storage).size | default "1Gi" | quote }}
+      storage: {{ $oidc.storage.size | quote }}
 {{- end }}
 ---
 apiVersion: apps/v1

@@ -1,8 +1,8 @@
-{{- if (.Values.oidc).enabled }}
+{{- if .Values.oidc.enabled }}
 {{- $metadata := include "kindred.metadata" (list . "kindred-oidc" "-oidc") }}
 {{- $selector := include "kindred.selector" (list . "kindred-oidc") }}
-{{- $ingress := .Values.oidc.ingress | default dict }}
-{{- $issuer := urlParse (.Values.oidc.issuer | default "") }}
+{{- $ingress := .Values.oidc.ingress }}
+{{- $issuer := urlParse .Values.oidc.issuer }}
 apiVersion: v1
 kind: Service
 metadata: {{- $metadata | nindent 2 }}
