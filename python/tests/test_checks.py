@@ -1,7 +1,6 @@
 """The decisions, with a manual clock and without a cluster."""
 
 import asyncio
-import dataclasses
 import json
 import random
 import re
@@ -23,9 +22,9 @@ VALID_CASE = next(case for case in VECTORS["cases"] if case["verdict"] == "VALID
 DAY_MS = 24 * 3_600_000
 
 
-def new_checker(case, line=None, enforces_locks=True):
+def new_checker(case, line=None):
     clock = ManualClock(VECTORS["now_ms"] - DAY_MS)
-    state = State(clock, enforces_locks)
+    state = State(clock, case.get("enforce_locks", True))
     key = derive_key(bytes.fromhex(VECTORS["nonce_key"]))
     checker = Checker(state, CheckSettings(key, require_dpop=case["require_dpop"]))
     clock.elapsed_ms = DAY_MS
@@ -33,7 +32,8 @@ def new_checker(case, line=None, enforces_locks=True):
     state.apply({"type": "revoked", "sessions": [{**entry, "keep_ms": DAY_MS} for entry in VECTORS["revoked"]]})
     suspended = [{"id": session, "keep_ms": DAY_MS} for session in VECTORS["suspended"]]
     state.apply({"type": "suspended", "source": 1, "sessions": suspended})
-    state.apply({"type": "key_floors", "sessions": [{**floor, "keep_ms": DAY_MS} for floor in VECTORS["key_floors"]]})
+    for kind, field in (("key_floors", "sessions"), ("token_floors", "accounts")):
+        state.apply({"type": kind, field: [{**floor, "keep_ms": DAY_MS} for floor in VECTORS[kind]]})
     state.apply(checkpoint(clock, case["sync_age_ms"]) | (line or {}))
     return checker
 
@@ -200,40 +200,22 @@ def test_a_line_with_a_wrong_field_raises_only_value_error():
     assert (verdict_of(state, "s"), state.refusal(Session("ann", "s", None)).reason) == ("SIGNED_OUT", "")
 
 
-@pytest.mark.parametrize(("is_lock", "enforces_locks"), [(True, True), (True, False), (False, False)])
-def test_a_floor_refuses_earlier_tokens_and_ends_their_watches(is_lock, enforces_locks):
-    checker = new_checker(VALID_CASE, enforces_locks=enforces_locks)
-    state = checker.state
-    session = state.check(VALID_CASE["authorization"].split()[1], None)
-
-    async def is_watch_ended():
-        watch = asyncio.create_task(state.until_refused(session))
-        await asyncio.sleep(0)
-        floors = [{"sub": "ann", "auth_epoch": epoch, "lock": is_lock, "keep_ms": DAY_MS} for epoch in (2, 0)]
-        state.apply({"type": "token_floors", "accounts": floors})
-        await asyncio.sleep(0)
-        return not watch.cancel()
-
-    applies = enforces_locks or not is_lock
-    assert run(is_watch_ended()) == applies
-    assert decide(checker, VALID_CASE)["verdict"] == ("STALE" if applies else "VALID")
-    assert state.refusal(dataclasses.replace(session, auth_epoch=2)) is None
-
-
-def test_a_rotation_refuses_the_earlier_tokens_of_one_session_and_ends_their_watches():
+@pytest.mark.parametrize(
+    ("kind", "field", "reason"),
+    [("token_floors", "accounts", "TOKEN_EPOCH"), ("key_floors", "sessions", "TOKEN_ROTATED")],
+)
+def test_a_floor_ends_the_watch_of_an_earlier_token(kind, field, reason):
     state = new_checker(VALID_CASE).state
     session = state.check(VALID_CASE["authorization"].split()[1], None)
+    floor = {"sub": "ann", "auth_epoch": 2, "lock": True, "id": session.id, "key_generation": 2, "keep_ms": DAY_MS}
 
-    async def rotate():
+    async def raise_floor():
         watch = asyncio.create_task(state.until_refused(session))
         await asyncio.sleep(0)
-        floors = [{"id": session.id, "key_generation": generation, "keep_ms": DAY_MS} for generation in (3, 1)]
-        state.apply({"type": "key_floors", "sessions": floors})
+        state.apply({"type": kind, field: [floor]})
         return await watch
 
-    assert run(rotate()).args[:2] == ("STALE", "TOKEN_ROTATED")
-    assert state.refusal(dataclasses.replace(session, key_generation=3)) is None
-    assert state.refusal(dataclasses.replace(session, id="0" * 32)) is None
+    assert run(raise_floor()).args[:2] == ("STALE", reason)
 
 
 def test_a_lifetime_ends_a_watch_on_time_during_an_outage():

@@ -193,19 +193,6 @@ describe('the state', () => {
   const session = { account: 'ann', id: id!, role: undefined };
   const tokenWith = (token: Record<string, unknown>) => build('state', 'VALID', { token }).authorization!.split(' ')[1];
 
-  test('refuses the tokens from before the highest key generation', async () => {
-    const { state } = await vectorChecker();
-    for (const key_generation of [3, 2]) {
-      await state.apply({ type: 'key_floors', sessions: [{ id: id!, key_generation, keep_ms: DAY_MS }] });
-    }
-    const tokens = [{ gen: 2 }, { gen: 3 }, { gen: 1, sid: '0'.repeat(32) }].map(tokenWith);
-    expect(await Promise.all(tokens.map((token) => state.check(token)))).toMatchObject([
-      { verdict: 'STALE', reason: 'TOKEN_ROTATED' },
-      { verdict: 'VALID' },
-      { verdict: 'VALID' },
-    ]);
-  });
-
   test('ends a lifetime on time during an outage', async () => {
     const { state, clock } = await vectorChecker();
     const token = tokenWith({ end: vectors.now_ms / 1_000 + 60 });

@@ -38,9 +38,9 @@ export function create(options: ServerOptions) {
 }
 
 /** A checker with the vectors' keys and revocations. It has run for a day, and its clock moves only when told. */
-export async function vectorChecker({ sync_age_ms = 0, require_dpop = true } = {}) {
+export async function vectorChecker({ sync_age_ms = 0, require_dpop = true, enforce_locks = true } = {}) {
   const clock = { ms: 0, monotonicMs: () => clock.ms, wallMs: () => vectors.now_ms - DAY_MS + clock.ms };
-  const state = new SessionState(clock);
+  const state = new SessionState(clock, enforce_locks);
   const nonceKey = Buffer.from(vectors.nonce_key, 'hex');
   const settings = { requireDpop: require_dpop, publicUrls: [], nonceKey, isNonceKeyFixed: false, proofsMax: 8 };
   const checker = new Checker(state, settings);
@@ -52,6 +52,7 @@ export async function vectorChecker({ sync_age_ms = 0, require_dpop = true } = {
   await state.apply({ type: 'revoked', sessions: vectors.revoked.map((session) => ({ ...session, keep_ms })) });
   await state.apply({ type: 'suspended', source: 1, sessions: vectors.suspended.map((id) => ({ id, keep_ms })) });
   await state.apply({ type: 'key_floors', sessions: vectors.key_floors.map((floor) => ({ ...floor, keep_ms })) });
+  await state.apply({ type: 'token_floors', accounts: vectors.token_floors.map((floor) => ({ ...floor, keep_ms })) });
   await checkpoint(sync_age_ms);
   return { checker, state, clock, checkpoint };
 }

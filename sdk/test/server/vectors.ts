@@ -73,6 +73,7 @@ interface Change {
   url?: string;
   syncAgeMs?: number;
   requireDpop?: boolean;
+  enforceLocks?: boolean;
   times?: number;
 }
 
@@ -96,12 +97,14 @@ export function build(name: string, expected: string, change: Change) {
   const session = { account_hex: (change.account ?? Buffer.from('ann')).toString('hex'), session: claims.sid, role };
   return {
     ...{ name, sync_age_ms: change.syncAgeMs ?? 0, require_dpop: change.requireDpop ?? true, method, url },
+    ...(change.enforceLocks === false && { enforce_locks: false }),
     ...{ authorization: authorization(token), dpop: dpop(proof), times: change.times ?? 1, verdict, reason },
     ...(verdict === 'VALID' && session),
   };
 }
 
 const account = (sub: string, bytes: string | number[]): Change => ({ token: { sub }, account: Buffer.from(bytes) });
+const withEpoch = (sub: string, ae?: number): Change => ({ token: { sub, ae }, account: Buffer.from(sub) });
 const expired = (agoS: number, syncAgeMs = 0): Change => ({ token: { exp: NOW_S - agoS }, syncAgeMs });
 const bearer: Change = { authorization: (token) => `Bearer ${token}`, dpop: () => [], requireDpop: false };
 const retired: Change = { tokenHeader: { kid: kid('eu', RETIRED) }, tokenSigner: RETIRED };
@@ -135,6 +138,9 @@ const CASES: Record<string, Record<string, Change>> = {
     'lifetime that ends after 2106': { token: { end: 2 ** 32 + 1 } },
     'key at its floor': { token: { sid: ROTATED, gen: 2 } },
     'key above its floor': { token: { sid: ROTATED, gen: 3 } },
+    'epoch at the floor of a lock': withEpoch('locked', 2),
+    'epoch above the floor of a restore': withEpoch('restored', 3),
+    'lock that is not enforced': { ...withEpoch('locked', 1), enforceLocks: false },
     'bearer token where allowed': bearer,
     'bearer token twice': { ...bearer, times: 2 },
     'bearer token beside an unreadable proof': { ...bearer, dpop: () => ['x'] },
@@ -160,6 +166,7 @@ const CASES: Record<string, Record<string, Change>> = {
     'revoked and expired': { token: { sid: REVOKED, exp: NOW_S - HOUR_S } },
     'revoked, after the fail-static period': { token: { sid: REVOKED }, syncAgeMs: DAY_MS },
     'revoked, after its lifetime': { token: { sid: REVOKED, end: NOW_S } },
+    'revoked in a locked account': { token: { sid: REVOKED, sub: 'locked' } },
     'revoked bearer token': { ...bearer, token: { sid: REVOKED } },
     'revoked, with the same proof twice': { token: { sid: REVOKED }, times: 2 },
   },
@@ -173,6 +180,7 @@ const CASES: Record<string, Record<string, Change>> = {
     'end of the fail-static period': { syncAgeMs: DAY_MS },
     'expired, after the fail-static period': expired(2 * DAY_S, DAY_MS),
     'replaced key, after the fail-static period': { token: { sid: ROTATED }, syncAgeMs: DAY_MS },
+    'locked, after the fail-static period': { ...withEpoch('locked', 1), syncAgeMs: DAY_MS },
     'unknown key without recent contact': { ...retired, syncAgeMs: 30_001 },
   },
   'STALE TOKEN_EXPIRED': {
@@ -187,6 +195,14 @@ const CASES: Record<string, Record<string, Change>> = {
     'replaced key': { token: { sid: ROTATED } },
     'replaced key and an expired token': { token: { sid: ROTATED, exp: NOW_S - HOUR_S } },
     'replaced key in a bearer token': { ...bearer, token: { sid: ROTATED } },
+    'replaced key in a locked account': { token: { sid: ROTATED, sub: 'locked' } },
+  },
+  'STALE TOKEN_EPOCH': {
+    'epoch below the floor of a lock': withEpoch('locked', 1),
+    'epoch below the floor of a restore': withEpoch('restored', 1),
+    'no epoch in an account with a floor': withEpoch('locked'),
+    'floor of an account with an escape': withEpoch('auth0%7Clocked', 1),
+    'restore where locks are not enforced': { ...withEpoch('restored', 1), enforceLocks: false },
   },
   'STALE TOKEN_KEY': {
     'unknown key': retired,
@@ -332,7 +348,13 @@ export const vectors = {
     { id: BOTH, reason: 'SELF_LOGOUT' },
   ],
   suspended: [SUSPENDED, BOTH],
-  key_floors: [{ id: ROTATED, key_generation: 2 }],
+  // A floor that arrives after a higher one changes nothing.
+  key_floors: [2, 1].map((key_generation) => ({ id: ROTATED, key_generation })),
+  token_floors: [2, 1].flatMap((auth_epoch) => [
+    { sub: 'locked', auth_epoch, lock: true },
+    { sub: 'auth0%7Clocked', auth_epoch, lock: true },
+    { sub: 'restored', auth_epoch, lock: false },
+  ]),
   cases: Object.entries(CASES).flatMap(([expected, changes]) =>
     Object.entries(changes).map(([name, change]) => build(name, expected, change)),
   ),

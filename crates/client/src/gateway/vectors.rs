@@ -7,9 +7,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use kindred_core::id::{SessionId, hex, unhex};
 use kindred_core::model::Role;
-use kindred_wire::pb::edge::v1::{GetKeysReply, KeyFloor, SigningKey};
+use kindred_wire::pb::edge::v1::{GetKeysReply, KeyFloor, SigningKey, TokenFloor};
 use kindred_wire::pb::session::v1::EndReason;
-use kindred_wire::token::device_role;
+use kindred_wire::token::{self, TokenError, device_role};
 use serde::Deserialize;
 
 use super::Verdict;
@@ -30,7 +30,8 @@ struct Vectors {
     nonce_key: String,
     revoked: Vec<Revoked>,
     suspended: Vec<String>,
-    key_floors: Vec<Floor>,
+    key_floors: Vec<SessionFloor>,
+    token_floors: Vec<AccountFloor>,
     cases: Vec<Case>,
 }
 
@@ -47,9 +48,16 @@ struct Revoked {
 }
 
 #[derive(Deserialize)]
-struct Floor {
+struct SessionFloor {
     id: String,
     key_generation: u64,
+}
+
+#[derive(Deserialize)]
+struct AccountFloor {
+    sub: String,
+    auth_epoch: u64,
+    lock: bool,
 }
 
 #[derive(Deserialize)]
@@ -57,6 +65,7 @@ struct Case {
     name: String,
     sync_age_ms: u64,
     require_dpop: bool,
+    enforce_locks: Option<bool>,
     method: String,
     url: String,
     authorization: Option<String>,
@@ -91,9 +100,13 @@ impl Vectors {
         });
         state.apply_keys(GetKeysReply { version: 1, keys: keys.collect(), issuer: self.issuer.clone() });
         let keep_ms = 2 * DAY_MS;
-        for Floor { id, key_generation } in &self.key_floors {
+        for SessionFloor { id, key_generation } in &self.key_floors {
             let floor = KeyFloor { session: unhex(id).unwrap().into(), key_generation: *key_generation, keep_ms };
             state.floors.raise_key(&floor, state.now_ms());
+        }
+        for AccountFloor { sub, auth_epoch, lock } in &self.token_floors {
+            let account = token::account(sub).unwrap().as_bytes().to_vec().into();
+            state.floors.raise(&TokenFloor { account, auth_epoch: *auth_epoch, lock: *lock, keep_ms }, state.now_ms());
         }
         let ended = self.revoked.iter().map(|Revoked { id, reason }| {
             let reason = EndReason::from_str_name(reason).unwrap();
@@ -119,6 +132,9 @@ impl Vectors {
         let freshness = Freshness::SharedNonce(NonceKey::from_secret(&unhex(&self.nonce_key).unwrap()).unwrap());
         let options = dpop::Options { required: case.require_dpop, freshness, ..dpop::Options::default() };
         let state = new_state(&fake);
+        if case.enforce_locks == Some(false) {
+            state.floors.ignore_locks();
+        }
         let verifier = Verifier::new(&env(&fake), options);
         set_clocks(case.sync_age_ms);
         self.synchronize(&state);
@@ -131,6 +147,7 @@ impl Vectors {
         let request = Request { method: &case.method, url: &case.url, scheme, token, proofs };
         let check = || verifier.check(&request, |holder| state.check(token, holder));
         (1..case.times).for_each(|_| drop(check()));
+        let is_below_floor = || state.session(token).is_ok_and(|session| state.floors.denies(&session.account, token));
         match check() {
             Err(error) => answer("PROOF_INVALID", error.name()),
             Ok(Verdict::Valid(session)) => Answer {
@@ -141,6 +158,7 @@ impl Vectors {
             },
             Ok(Verdict::SignedOut(ended)) => answer("SIGNED_OUT", ended.reason.as_str_name()),
             Ok(Verdict::Suspended { .. }) => answer("SUSPENDED", ""),
+            Ok(Verdict::Stale(TokenError::Expired)) if is_below_floor() => answer("STALE", "TOKEN_EPOCH"),
             Ok(Verdict::Stale(problem)) => answer("STALE", problem.proto().as_str_name()),
             Ok(Verdict::Malformed(problem)) => answer("MALFORMED", problem.proto().as_str_name()),
             Ok(Verdict::Undetermined { .. }) => answer("UNDETERMINED", ""),
