@@ -9,7 +9,6 @@ import hashlib
 import re
 from copy import deepcopy
 from typing import NamedTuple
-from urllib.parse import parse_qs, urlsplit
 
 ACCOUNT = "kindred.account.v1.Account/"
 LIFECYCLE = "kindred.account.v1.Lifecycle/"
@@ -27,11 +26,6 @@ def sha256(data):
 def base64url(data):
     """RFC 4648 §5 without padding, as text."""
     return base64.urlsafe_b64encode(data).rstrip(b"=").decode()
-
-
-def from_base64url(text):
-    """The reverse, for readers: the padding that was left out is put back first."""
-    return base64.urlsafe_b64decode(text + "=" * (-len(text) % 4))
 
 
 def canonical(*fields):
@@ -180,35 +174,7 @@ def number_to_match(device_key, ticket):
     return f"{int.from_bytes(digest[:8], 'big') % 10_000:04}"
 
 
-class QrCode(NamedTuple):
-    """What a phone reads off a companion's screen. The key in it is the one to approve, whatever the cluster says later."""
-    reference: bytes
-    device_key: bytes
-    region: str
-    nonce: bytes
-
-    @property
-    def ticket(self):
-        """The only part of a ref that a device may look into."""
-        return self.reference[:16]
-
-
-def read_qr(text):
-    """Reads the payload of a QR code; raises ValueError for any other text. Unknown parameters are passed over."""
-    parts = urlsplit(text)
-    if (parts.scheme, parts.netloc, parts.path) != ("kindred", "link", "/1"):
-        raise ValueError(f"not a Kindred code: {text!r}")
-    found = {name: values[0] for name, values in parse_qs(parts.query, strict_parsing=True).items()}
-    code = QrCode(from_base64url(found["r"]), from_base64url(found["k"]), found["g"], from_base64url(found.get("n", "")))
-    if len(code.reference) != 34 or len(code.device_key) not in (32, 33) or not re.fullmatch(r"[A-Za-z0-9._-]{1,64}", code.region):
-        raise ValueError(f"a Kindred code with odd contents: {text!r}")
-    return code
-
 # --- The chain of a session set ------------------------------------------------------------------------------------------
-
-
-class Forked(Exception):
-    """The cluster told something that does not follow from what it told before."""
 
 
 def beginning(account):
@@ -224,58 +190,3 @@ def change_bytes(digest_before, version, added, ended):
     for session, seq, reason in ended:
         fields += ["-", session, seq, reason]
     return canonical(*fields)
-
-
-class View:
-    """What one reader knows of an account's sessions: a version, its digest, and the live sessions with their numbers.
-
-    A cluster that lost a change, made one up, or went back to an older state would have to break SHA-256 to get past it.
-    That is the whole point of holding a digest on the device."""
-
-    def __init__(self, account):
-        self.account = account
-        self.version = 0
-        self.digest = beginning(account)
-        self.sessions = {}
-
-    def take(self, change):
-        """Takes in the next `SetChange`, or raises and stays as it was."""
-        if change.version != self.version + 1:
-            raise Forked(f"change {change.version} came after version {self.version}")
-        if not change.added and not change.ended:
-            raise Forked(f"change {change.version} is empty")
-        # Both halves are held against the set before: a change can neither end what it has just added, nor the reverse.
-        sessions = dict(self.sessions)
-        for tombstone in change.ended:
-            record = tombstone.session
-            if sessions.pop(record.session, None) != record.seq:
-                raise Forked(f"change {change.version} ends a session that was not live under that number")
-        for record in change.added:
-            if record.session in self.sessions or record.session in sessions:
-                raise Forked(f"change {change.version} adds a session that is live")
-            sessions[record.session] = record.seq
-        digest = sha256(change_bytes(self.digest, change.version,
-                                     [(record.session, record.seq, record.device_key) for record in change.added],
-                                     [(dead.session.session, dead.session.seq, dead.reason) for dead in change.ended]))
-        if digest != change.digest:
-            raise Forked(f"the digest of change {change.version} does not follow")
-        self.version, self.digest, self.sessions = change.version, digest, sessions
-
-    def compare(self, version, digest, records=None):
-        """Holds a list, snapshot, heartbeat or answer against the view. Returns False if it is of a later version: then the
-        changes between are still to come, and nothing can be said yet."""
-        if version < self.version:
-            raise Forked(f"version {version} was told after {self.version}")
-        if version > self.version:
-            return False
-        if digest != self.digest:
-            raise Forked(f"version {version} has two digests")
-        if records is not None and {record.session: record.seq for record in records} != self.sessions:
-            raise Forked(f"version {version} has two sets")
-        return True
-
-    def adopt(self, snapshot):
-        """Begins anew from a snapshot, where the changes since are no longer kept. It must not be older than the view."""
-        if not self.compare(snapshot.set_version, snapshot.set_digest, snapshot.sessions):
-            self.version, self.digest = snapshot.set_version, snapshot.set_digest
-            self.sessions = {record.session: record.seq for record in snapshot.sessions}

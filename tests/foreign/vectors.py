@@ -12,10 +12,9 @@ from types import SimpleNamespace as Fields
 from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature
 
 import tokens
-from devices import P256Key
-from ed25519 import SigningKey
 from encoding import (ACCOUNT, CODE_LETTERS, LIFECYCLE, PAIRING, SESSION, Caller, approval_bytes, arguments, beginning,
                       caller_for, change_bytes, number_to_match, proof_bytes, sha256, slot, ticket_id)
+from keys import P256Key, SigningKey
 
 CLUSTER, TICKET_KEY = b"\xc1" * 16, b"\x44" * 32
 PHONE, COMPANION, TOKEN_KEY = SigningKey(b"\x01" * 32), SigningKey(b"\x02" * 32), SigningKey(b"\x03" * 32)

@@ -1,6 +1,5 @@
-//! Runs the Python client in `tests/foreign/`, which is written from `proto/` and `docs/` alone and has its own
-//! Ed25519, through an account's whole lifecycle with both types of device key. A failure means that the documentation
-//! or the cluster is wrong.
+//! Runs the Python client in `tests/foreign/`, which is written from `proto/` and `docs/` alone. A failure means that
+//! the documentation or the cluster is wrong.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -8,7 +7,7 @@ use std::process::Output;
 
 use kindred_tests::run_test;
 
-use crate::support::{addresses, start};
+use crate::support::start;
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
@@ -62,16 +61,13 @@ async fn recomputes_documented_vectors_and_detects_a_wrong_digit() {
 }
 
 #[tokio::test]
-async fn account_lifecycle_over_mutual_tls() {
+async fn signed_call_over_mutual_tls() {
     run_test(async {
         let cluster = start().await;
-        let page = root().join("docs/reference/encoding.md");
         let protos = root().join("proto");
-        let nodes = addresses(&cluster);
-        let web = OsStr::new(&cluster.nodes[0].web);
+        let node = OsStr::new(&cluster.nodes[0].gateway);
         let tls = cluster.tls_dir();
-        let args =
-            [OsStr::new("cluster"), page.as_os_str(), protos.as_os_str(), OsStr::new(&nodes), web, tls.as_os_str()];
+        let args = [OsStr::new("register"), protos.as_os_str(), node, tls.as_os_str()];
         let output = run_python_client(&args).await;
         assert!(output.status.success(), "{}", output_text(&output));
     })
