@@ -64,26 +64,20 @@ SLOW_SUITES := $(shell awk '/^[a-z]/ { print $$1 }' tests/slow-suites.txt)
 COMPUTING_SUITES := sim-smoke test-deploy test-site check-%
 RELEASE_SUITES := upgrade-test kubernetes-test test-firefox package dist image-test machine-test sim-mutants
 BENCH_RESULTS := bench-results
-RUNS ?= 20
-KILLS ?= 1000
-LOSSES ?= 20
 SEED ?= 1
-ROUNDS ?= 3
 FUZZ_ROUNDS ?= 50
-SEEDS ?= 1..10000
-NETWORK ?= messages
-SCENARIO ?= default
 
 .PHONY: $(shell grep -oE '^[a-z-]+:' Makefile | tr -d :)
 
 example conformance test-android test-backend test-conformance test-deploy test-example test-firefox test-sdk \
 	test-oidc test-recipes test-removals test-waits test-web screenshots: export KINDRED_BIN := $(KINDRED)
 
+# A description after three signs marks a suite.
+list = grep -hE '^[a-z-]+:.* $1 ' Makefile | sed -E 's/^([a-z-]+):.* $1 /  make \1\t/' | expand -t 27
 help: ## list the targets
-	@grep -hE '^[a-z-]+:.*## ' Makefile | sed -E 's/^([a-z-]+):.*## /  make \1\t/' | expand -t 27
-
-setup: ## install the build dependencies
-	@:
+	@$(call list,##)
+	@printf '\nThe suites, which the targets above run:\n'
+	@$(call list,###)
 
 env: ## print the environment for running cargo and the built programs directly: eval "$(make env)"
 	@for name in CARGO_TARGET_DIR RUSTC_WORKSPACE_WRAPPER ROCKSDB_LIB_DIR ROCKSDB_STATIC LIBCLANG_PATH \
@@ -121,12 +115,12 @@ image-tools:
 	@scripts/image setup
 
 image-test: export KINDRED_PROGRAMS := $(abspath $(PROGRAMS))
-image-test: image-tools oidc ## build and run the images; needs root (PROGRAMS=directory skips compiling, IMAGE_TEST=pytest flags)
+image-test: image-tools oidc ### build and run the images; needs root (PROGRAMS=directory skips compiling, IMAGE_TEST=pytest flags)
 	@"$$(scripts/tool python)" -m pytest --verbose --capture=no -p no:cacheprovider \
 		-o tmp_path_retention_policy=failed tests/image $(IMAGE_TEST)
 
 machine-test: export KINDRED_PROGRAMS := $(or $(abspath $(PROGRAMS)),$(DEBUG_DIR))
-machine-test: $(if $(PROGRAMS),,kindred) oidc ## test the Debian package and `kindred setup` under systemd; needs root (PROGRAMS=directory)
+machine-test: $(if $(PROGRAMS),,kindred) oidc ### test the Debian package and `kindred setup` under systemd; needs root (PROGRAMS=directory)
 	@scripts/setup machine
 	@"$$(scripts/tool python)" -m pytest --verbose --exitfirst -p no:cacheprovider tests/machine $(MACHINE_TEST)
 
@@ -136,10 +130,7 @@ oidc/dist/cli.js: sdk/node_modules/.package-lock.json oidc/node_modules/.package
 		$(shell find oidc/src sdk/src -type f)
 	@npm --prefix oidc run --silent build
 
-android: ## build the Android library, and print the path of its Maven repository
-	@scripts/android build
-
-package: ## package kindred-client and its dependencies, and build its examples from the packages
+package: ### package kindred-client and its dependencies, and build its examples from the packages
 	@scripts/package
 
 # Backtraces would push the failure messages out of a CI log.
@@ -160,21 +151,21 @@ test-release: build $(NPM_PACKAGES) ## run every suite that a release needs, exc
 test-affected: ## run the nearest tests of what changed since BASE (origin/main, or main)
 	@targets=$$(scripts/affected $(BASE)) && echo "make $$targets" && $(MAKE) --no-print-directory $$targets
 
-test-pure: build ## run the Rust tests that only compute
+test-pure: build ### run the Rust tests that only compute
 	@$(NEXTEST) --workspace --profile pure
 
-test-timed: build ## run the Rust tests with sockets, disks or real processes
+test-timed: build ### run the Rust tests with sockets, disks or real processes
 	@$(NEXTEST) --workspace --profile timed
 
-test-system: build ## run the Rust tests with NGINX, S3, strace or namespaces; needs root
+test-system: build ### run the Rust tests with NGINX, S3, strace or namespaces; needs root
 	@scripts/setup system
 	@$(NEXTEST) --workspace --profile system
 
-test-tools: build ## run short versions of every benchmark and chaos run; needs root
+test-tools: build ### run short versions of every benchmark and chaos run; needs root
 	@scripts/setup system
 	@$(NEXTEST) --workspace --profile tools
 
-test-docs: build ## run the examples in Rust documentation
+test-docs: build ### run the examples in Rust documentation
 	@cargo test --quiet $(SHARED) --package kindred-client --doc
 
 test-crate: ## run the tests of one crate: CRATE=core [FILTER=name]
@@ -190,91 +181,89 @@ crate-%:
 	@$(NEXTEST) $(SHARED) --package kindred-$* --lib $(addprefix --test ,$(call test_targets,$*)) \
 		-E 'package(kindred-$*)' --no-tests pass $(FILTER)
 
-test-deploy: build oidc ## lint, render and validate the Helm chart and the kustomize base, and test the alert rules
+test-deploy: build oidc ### lint, render and validate the Helm chart and the kustomize base, and test the alert rules
 	@"$$(scripts/tool python)" -m pytest --quiet -p no:cacheprovider tests/deploy
 
-test-sdk: build $(NPM_PACKAGES) ## test the SDK in Node
+test-sdk: build $(NPM_PACKAGES) ### test the SDK in Node
 	@npm --prefix sdk test
 
-test-web: build $(NPM_PACKAGES) ## test the demo app in Chromium
+test-web: build $(NPM_PACKAGES) ### test the demo app in Chromium
 	@npm --prefix web test
 
-test-example: build $(NPM_PACKAGES) ## test the example app in Chromium
+test-example: build $(NPM_PACKAGES) ### test the example app in Chromium
 	@npm --prefix examples/login test
 
-test-oidc: build oidc ## lint the OpenID Connect provider, and test it in Chromium, on SQLite and PostgreSQL
+test-oidc: build oidc ### lint the OpenID Connect provider, and test it in Chromium, on SQLite and PostgreSQL
 	@npm --prefix oidc run check
 	@npm --prefix oidc test
 
-test-recipes: build oidc examples/recipes/node_modules/.package-lock.json ## lint and test the recipes, and standard OpenID Connect clients
+test-recipes: build oidc examples/recipes/node_modules/.package-lock.json ### lint and test the recipes, and standard OpenID Connect clients
 	@npm --prefix examples/recipes run check
 	@npm --prefix examples/recipes test
 
-test-removals: build oidc ## run one table of removals against Node, Python, the sidecar, the gateway and the provider
+test-removals: build oidc ### run one table of removals against Node, Python, the sidecar, the gateway and the provider
 	@npm --prefix tests/removals run check
 	@npm --prefix tests/removals test
 
-test-waits: build $(NPM_PACKAGES) ## run the tests of the SDK and the demo app that wait for an expiry or an outage
+test-waits: build $(NPM_PACKAGES) ### run the tests of the SDK and the demo app that wait for an expiry or an outage
 	@npm --prefix sdk run test:slow & sdk=$$!; \
 		web=0; npm --prefix web run test:slow || web=$$?; \
 		wait $$sdk && exit $$web
 
-test-backend: build $(NPM_PACKAGES) ## test the backend API against its OpenAPI description, and the Python package
+test-backend: build $(NPM_PACKAGES) ### test the backend API against its OpenAPI description, and the Python package
 	@"$$(scripts/tool python)" -m pytest --quiet -p no:cacheprovider tests/backend
 	@scripts/python-package test
 
-test-android: build $(NPM_PACKAGES) check-android ## test the Android library on the JVM: alone, for conformance and with a browser
+test-android: build $(NPM_PACKAGES) ### lint the Android library, and test it on the JVM: alone, for conformance and with a browser
+	@scripts/android check
 	@scripts/android test
 	@tests/conformance/run --adapter android
 	@npm --prefix web run test:android
 
-test-conformance: build $(NPM_PACKAGES) ## test the conformance suite, and run it on the SDK
+test-conformance: build $(NPM_PACKAGES) ### test the conformance suite, and run it on the SDK
 	@npm --prefix tests/conformance test
 	@tests/conformance/run --adapter typescript
 
 conformance: kindred sdk/node_modules/.package-lock.json ## run the conformance suite on a client (ADAPTER='command')
 	@tests/conformance/run $${ADAPTER:+--adapter "$$ADAPTER"}
 
-test-site: site ## test the site in Chromium: offline use, search, diagrams and the phone layout
+test-site: site ### test the site in Chromium: offline use, search, diagrams and the phone layout
 	@npm --prefix site test
 
-test-firefox: build $(NPM_PACKAGES) ## test the demo app in Firefox
+test-firefox: build $(NPM_PACKAGES) ### test the demo app in Firefox
 	@scripts/setup firefox
 	@KINDRED_BROWSER=firefox npm --prefix web test
 	@KINDRED_BROWSER=firefox npm --prefix web run test:slow
 
-check: check-python check-web check-site ## run the formatters and linters, and buf breaking, without changing files
+check: check-python check-web check-site ### run the formatters and linters, and buf breaking, without changing files
 	@cargo fmt --all --check
 	@cargo clippy --workspace --all-targets -- -D warnings
 	@shellcheck $(LINTED_SCRIPTS)
 	@scripts/check-protos
 	@scripts/version check
 
-check-api: ## check that kindred-client builds alone, and keeps the API of the last release
+check-api: ### check that kindred-client builds alone, and keeps the API of the last release
 	@cargo check --package kindred-client
 	@scripts/check-rust-api $(LAST_RELEASE)
 
-check-workflows: ## run actionlint
+check-workflows: ### run actionlint
 	@"$$(scripts/tool actionlint)" .github/workflows/*.yml
 
-check-dependencies: ## check the licenses, bans and sources of all crates against deny.toml
+check-dependencies: ### check the licenses, bans and sources of all crates against deny.toml
 	@"$$(scripts/tool cargo-deny)" --locked check licenses bans sources
 
-check-python: ## run ruff and mypy, and check the Python package's docstrings and examples
+check-python: ### run ruff and mypy, and check the Python package's docstrings and examples
 	@"$$(scripts/tool ruff)" format --no-cache --check --quiet --config tests/ruff.toml $(LINTED_PYTHON)
 	@"$$(scripts/tool ruff)" check --no-cache --quiet --config tests/ruff.toml $(LINTED_PYTHON)
 	@"$$(scripts/tool mypy)" --strict --cache-dir "$(CARGO_TARGET_DIR)/mypy" tests/kubernetes tests/image \
 		tests/machine scripts/check-rust-api
 	@scripts/python-package check
 
-check-web: $(NPM_PACKAGES) ## run ESLint and tsc, and check that the generated code and the app's bundle are current
+check-web: $(NPM_PACKAGES) ### run ESLint and tsc, and check that the generated code and the app's bundle are current
 	@scripts/check-web
 
-check-site: site/node_modules/.package-lock.json ## check the manual's links, anchors, diagrams and sidebar
+check-site: site/node_modules/.package-lock.json ### check the manual's links, anchors, diagrams and sidebar
 	@npm --prefix site run --silent build -- --check
-
-check-android: ## run ktlint, and check the Kotlin API's comments and page
-	@scripts/android check
 
 web: $(NPM_PACKAGES) ## regenerate the SDK's protobuf code and the demo app's bundle
 	@npm --prefix sdk run generate
@@ -288,7 +277,12 @@ references: build ## regenerate the pages of docs/reference from the code
 	@UPDATE_REFERENCES=1 "$$(scripts/tool python)" -m pytest --quiet -p no:cacheprovider tests/deploy/test_chart_reference.py
 	@scripts/android docs
 
-site: sdk/node_modules/.package-lock.json site/node_modules/.package-lock.json rustdoc ## write the manual and the API references to site/out
+# The first line is the build of check-api. rustdoc links to another crate only if that crate's directory exists, and
+# Cargo deletes the directory while it documents the crate, so the crates take turns.
+site: sdk/node_modules/.package-lock.json site/node_modules/.package-lock.json ## write the manual and the API references to site/out
+	@cargo check --package kindred-client
+	@rm -rf "$(CARGO_TARGET_DIR)/doc" && mkdir -p $(DOCUMENTED_CRATES:%="$(CARGO_TARGET_DIR)/doc/kindred_%")
+	@cargo doc --no-deps --jobs 1 $(DOCUMENTED_CRATES:%=--package kindred-%)
 	@rm -rf "$(API_DIR)" && mkdir "$(API_DIR)"
 	@cp -R "$(CARGO_TARGET_DIR)/doc" "$(API_DIR)/rust"
 	@npm --prefix sdk run docs -- --out "$(API_DIR)/typescript"
@@ -298,45 +292,13 @@ site: sdk/node_modules/.package-lock.json site/node_modules/.package-lock.json r
 book: site/node_modules/.package-lock.json ## like site, but in seconds, because it omits the API references
 	@npm --prefix site run --silent build
 
-# The first line is the build of check-api. rustdoc links to another crate only if that crate's directory exists, and
-# Cargo deletes the directory while it documents the crate, so the crates take turns.
-rustdoc:
-	@cargo check --package kindred-client
-	@rm -rf "$(CARGO_TARGET_DIR)/doc" && mkdir -p $(DOCUMENTED_CRATES:%="$(CARGO_TARGET_DIR)/doc/kindred_%")
-	@cargo doc --no-deps --jobs 1 $(DOCUMENTED_CRATES:%=--package kindred-%)
-
 screenshots: kindred $(NPM_PACKAGES) ## retake the pictures in docs/images on a local cluster
 	@cd web && node_modules/.bin/vitest run --config screenshots/vitest.config.ts
 
 tidy: ## run the repository lints
 	@cargo test --quiet --workspace --test tidy
 
-fix: ## apply clippy's fixes and rustfmt
-	@cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
-	@cargo fmt --all
-
-demo-soak: programs ## run the demo RUNS (20) times; histories go to histories/
-	@scripts/demo-soak "$(KINDRED)" "$(RUNS)"
-
-kill-loops: programs ## kill KILLS (1000) processes under load, from SEED (1); results go to histories/
-	@mkdir -p histories
-	@"$(KINDRED)" chaos --kills "$(KILLS)" --seed "$(SEED)" --history histories/kill-loops.jsonl --output json \
-		| tee histories/kill-loops.json
-
-region-loss: programs ## take down one of three distant regions LOSSES (20) times; needs root; results go to histories/
-	@scripts/setup system
-	@mkdir -p histories
-	@"$(KINDRED)" chaos regions --losses "$(LOSSES)" --history histories/region-loss.jsonl --output json \
-		| tee histories/region-loss.json
-
-scale-test: programs ## grow a cluster from 3 to 9 nodes and back under load (SCALE=flags); results go to histories/
-	@mkdir -p histories
-	@"$(KINDRED)" chaos scale --seed "$(SEED)" --history histories/scale-test.jsonl $(SCALE)
-
-event-loss: programs ## link 10,000 devices under kills and a webhook outage, and check that no event is lost
-	@"$(KINDRED)" chaos events --seed "$(SEED)"
-
-upgrade-test: programs ## upgrade a cluster from each of RELEASES under load, roll back and finalize; run the last one's clients
+upgrade-test: programs ### upgrade a cluster from each of RELEASES under load, roll back and finalize; run the last one's clients
 	@mkdir -p histories
 	@for release in $(RELEASES); do \
 		previous=$$(scripts/build-previous "$${release#*=}"); \
@@ -348,30 +310,21 @@ upgrade-test: programs ## upgrade a cluster from each of RELEASES under load, ro
 		"$(KINDRED)" bench fleet --gateway "$$previous" $(MIXED_FLEET); \
 		KINDRED_BIN="$(KINDRED)" scripts/test-released-clients "$$(dirname "$$previous")/source"
 
-kubernetes-test: programs ## run the Kubernetes guides on a real local cluster, under load; needs root (KUBERNETES=--help)
+kubernetes-test: programs ### run the Kubernetes guides on a real local cluster, under load; needs root (KUBERNETES=--help)
 	@scripts/setup system
 	@python3 tests/kubernetes/run.py $(KUBERNETES)
 
-sim-quick: sim ## run four seeds with light load
+sim-quick: sim ### run four seeds with light load
 	@"$(SIM)" sweep sparse --seeds 1..4 --gates none --minimise 0 | tail -n 12
 
-sim-smoke: sim ## check that simulations are deterministic, then run 20 seeds
+sim-smoke: sim ### check that simulations are deterministic, then run 20 seeds
 	@"$(SIM)" twice --seeds 1..2 --network messages
 	@"$(SIM)" twice --seeds 1..1 --network tonic
 	@"$(SIM)" twice crash --seeds 1..1 --network tonic
 	@"$(SIM)" sweep --seeds 3..18 --network messages --gates operations,leaders
 	@"$(SIM)" sweep --seeds 2..5 --network tonic --gates operations,leaders
 
-sim-sweep: ## run SEEDS (1..10000) of SCENARIO (default) over NETWORK (messages); writes histories/sweeps/NETWORK
-	@scripts/sim sweep "$(SCENARIO)" --seeds "$(SEEDS)" --network "$(NETWORK)" --out "histories/sweeps/$(NETWORK)"
-
-sim-scenarios: ## run ROUNDS (3) fresh seeds of every scenario; writes histories/sweeps/all
-	@first=$$(date +%s); scripts/sim sweep all --seeds "$$first..$$((first + $(ROUNDS) - 1))" --out histories/sweeps/all
-
-sim-coverage: ## measure the lines that ten minutes of `default` execute; writes histories/coverage
-	@scripts/sim-coverage --seeds "$(SEEDS)" --time-limit 10m
-
-sim-mutants: ## check that the simulator detects each deliberate bug; writes histories/mutants.md (MUTANTS=flags)
+sim-mutants: ### check that the simulator detects each deliberate bug; writes histories/mutants.md (MUTANTS=flags)
 	@scripts/sim mutants $(MUTANTS)
 
 fuzz: export FUZZ_ROUNDS := $(FUZZ_ROUNDS)
@@ -379,9 +332,6 @@ fuzz: export FUZZ_SEED := $(or $(FUZZ_SEED),$(shell date +%s))
 fuzz: ## fuzz every decoder with FUZZ_ROUNDS (50) times the inputs of `make test`, from FUZZ_SEED (the current time)
 	@echo "FUZZ_ROUNDS=$(FUZZ_ROUNDS) FUZZ_SEED=$(FUZZ_SEED) make fuzz repeats this run"
 	@cargo test --workspace --quiet --no-fail-fast --tests -- fuzz
-
-fuzz-guided: ## like fuzz, with coverage guidance and a build of its own (FUZZ_CRATES=names)
-	@scripts/fuzz "$(FUZZ_ROUNDS)" $(FUZZ_CRATES)
 
 bench: release ## measure throughput and latency of links, validations, pairings and watches (BENCH=flags)
 	@"$(RELEASE_DIR)/kindred" bench $(BENCH)

@@ -1,4 +1,4 @@
-//! A short version of `make kill-loops` that injects every kind of fault. The checkers must accept its history and
+//! A short run of `kindred chaos` that injects every kind of fault. The checkers must accept its history and
 //! reject altered copies.
 
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A short version of `make region-loss`.
+//! A short run of `kindred chaos regions`.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Short versions of `make bench-scale` and `make scale-test`. The measured costs are not checked.
+//! Short versions of `make bench-scale` and `kindred chaos scale`. The measured costs are not checked.
 
 use std::time::Duration;
 
