@@ -16,7 +16,7 @@ import type { status } from './status/summary.js';
 import { indexedDbStorage } from './storage/indexed-db.js';
 import type { LinkedPhase } from './storage/record.js';
 import { Store } from './storage/store.js';
-import type { Algorithm, CallOptions, Connection, Failure, Fetch, KindredOptions } from './types.js';
+import type { CallOptions, Connection, Failure, Fetch, KindredOptions } from './types.js';
 import type { LinkRequest, Pairing } from './types.js';
 
 /** What the leading tab knows from its streams. It is sent to the other tabs and never stored. */

@@ -4,11 +4,8 @@ import { Kindred, memoryStorage } from '@kindred/sdk';
 import { spawnSync } from 'node:child_process';
 import { randomUUID } from 'node:crypto';
 import { once } from 'node:events';
-import { chmod, cp, mkdtemp, rm } from 'node:fs/promises';
 import { createServer, type Server } from 'node:http';
 import type { AddressInfo } from 'node:net';
-import { tmpdir } from 'node:os';
-import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import type { Page } from 'playwright-core';
 import { build, type InlineConfig, type Rolldown } from 'vite';
@@ -17,7 +14,6 @@ import { capture, changeWindows, IS_FIREFOX, MOBILE, type NewProfile, review, te
 import { backend, cluster, startGateway } from './support/cluster';
 import { eventually, WAIT_MS } from './support/eventually';
 import * as ui from './support/pages';
-import { startCluster } from './support/setup';
 import { database, loseSession } from './support/storage';
 
 const POLICY = "default-src 'self'; img-src data:; require-trusted-types-for 'script'";
@@ -70,8 +66,8 @@ async function openPage(newProfile: NewProfile, body: string, { origin = cluster
   return { page, seen };
 }
 
-async function newPhone(account = `ann-${randomUUID().slice(0, 8)}`, url = cluster.url) {
-  const phone = await Kindred.open({ url, storage: memoryStorage() });
+async function newPhone(account = `ann-${randomUUID().slice(0, 8)}`) {
+  const phone = await Kindred.open({ url: cluster.url, storage: memoryStorage() });
   onTestFinished(() => phone.close());
   await phone.register({ account });
   return { phone, account };
