@@ -6,7 +6,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     add_rocksdb_rpath();
     let protos = [
         ("../proto", &["kindred/testing/v1/points.proto"][..]),
-        ("../crates/kindred/proto", &["ext_authz.proto", "check.proto"][..]),
+        ("../crates/sidecar/proto", &["ext_authz.proto", "check.proto"][..]),
     ];
     for (root, files) in protos {
         files.iter().for_each(|file| println!("cargo:rerun-if-changed={root}/{file}"));

@@ -1,23 +1,13 @@
-//! Generates the gRPC services of `kindred edge`: its own check service and a subset of Envoy's `ext_authz`.
+//! Tells the program its commit and its optimization level.
 
 use std::error::Error;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 include!("../rocks/rpath.rs");
 
-const SERVED: [&str; 2] = ["ext_authz.proto", "check.proto"];
-
 fn main() -> Result<(), Box<dyn Error>> {
     add_rocksdb_rpath();
-    SERVED.iter().for_each(|file| println!("cargo:rerun-if-changed=proto/{file}"));
-    let mut served = protox::Compiler::new(["proto"])?;
-    served.include_source_info(true).include_imports(true).open_files(SERVED)?;
-    // For reflection.
-    let out = PathBuf::from(std::env::var("OUT_DIR")?);
-    std::fs::write(out.join("served_descriptor.bin"), served.encode_file_descriptor_set())?;
-    let generated = tonic_prost_build::configure().build_client(false);
-    generated.bytes(".").btree_map(".").compile_fds(served.file_descriptor_set())?;
     // Printed by `kindred opt-level` for benchmark reports.
     println!("cargo:rustc-env=BUILT_WITH_OPT_LEVEL={}", std::env::var("OPT_LEVEL")?);
     println!("cargo:rustc-env=KINDRED_COMMIT={}", commit().unwrap_or_default());

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-pub use kindred_cli::certificates::files;
-pub use kindred_cli::cluster::REGIONS;
-use kindred_cli::cluster::registration::check_registered;
-use kindred_cli::config::Listen;
-use kindred_cli::launcher::{self, NodeProcess, free_ports};
 use kindred_client::{Client, RetryPolicy};
+use kindred_config::Listen;
+pub use kindred_config::certificates::files;
+use kindred_connect::registration::check_registered;
 use kindred_core::cluster::shard_map::ShardMap;
+pub use kindred_launcher::cluster::REGIONS;
+use kindred_launcher::{NodeProcess, free_ports};
 use kindred_wire::net::{Net, Tcp};
 use kindred_wire::tls::{Files, Tls};
 
@@ -192,7 +192,7 @@ impl Cluster {
 
     /// Simulates a power failure: sends SIGKILL to all nodes at once.
     pub fn kill_all(&mut self) {
-        launcher::kill_all(self.nodes.iter_mut().map(|node| &mut node.process));
+        kindred_launcher::kill_all(self.nodes.iter_mut().map(|node| &mut node.process));
     }
 
     /// Waits until these nodes agree on each shard's leader, term and applied index, and all cluster nodes are voters.

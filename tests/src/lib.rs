@@ -139,7 +139,7 @@ pub fn state_directory() -> anyhow::Result<PathBuf> {
 
 /// Returns a command for the `kindred` binary, without inherited `KINDRED_*` and `OTEL_*` variables.
 pub fn kindred() -> anyhow::Result<std::process::Command> {
-    let mut command = kindred_cli::launcher::command(&binary()?, None);
+    let mut command = kindred_launcher::command(&binary()?, None);
     command.env("STATE_DIRECTORY", state_directory()?);
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("OTEL_")) {
         command.env_remove(name);

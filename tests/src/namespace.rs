@@ -8,7 +8,6 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context as _, ensure};
-use kindred_cli::launcher;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use tokio::net::{TcpSocket, TcpStream};
 
@@ -42,7 +41,7 @@ impl Namespace {
 
     /// A command that runs `program` in the namespace, without inherited `KINDRED_*` variables.
     pub fn command(&self, program: impl AsRef<Path>) -> Command {
-        let mut command = launcher::command(Path::new("nsenter"), None);
+        let mut command = kindred_launcher::command(Path::new("nsenter"), None);
         command.arg(format!("--net={}", self.path())).arg(program.as_ref());
         command
     }

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use kindred_cli::connect::is_final;
 use kindred_client::{Client, Error, RetryPolicy};
+use kindred_connect::is_final;
 use kindred_health::limits::WINDOW_SECONDS_MAX;
 use kindred_health::snapshot::Snapshot;
 use kindred_wire::net::Net;

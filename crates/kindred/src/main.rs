@@ -2,54 +2,26 @@
 //!
 //! `demo`, `chaos`, `bench` and `sim` are separate programs; see [`tools`].
 
-mod agent;
-mod archive;
-mod companion;
-mod config;
-mod crash_log;
-mod ctl;
-mod deployment;
 mod dev;
-mod disaster_recovery;
-mod drill;
-mod former_cluster;
-#[cfg(test)]
-mod fuzz;
-mod gateway;
-mod health_files;
-mod kubernetes_zone;
-mod peer_cache;
-mod phone;
-mod probe;
-mod probes;
-mod progress;
 #[cfg(test)]
 mod references;
-mod serve;
-mod session;
-mod setup;
-mod sidecar;
-mod telemetry;
-mod token;
 mod tools;
 
 use std::process::ExitCode;
 use std::sync::LazyLock;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
-use kindred_cli::process::{self, runtime};
-use kindred_cli::{certificates, output, region_keys};
+use kindred_config::{certificates, region_keys};
 use kindred_core::cluster::version::Build;
+use kindred_device_cli::{companion, phone, token};
+use kindred_process::{output, runtime};
+use kindred_setup::{agent, setup};
 
 #[cfg(not(test))]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-static VERSION: LazyLock<String> = LazyLock::new(|| {
-    let Build { version, commit, supports } = build();
-    let commit = if commit.is_empty() { "unknown" } else { &commit };
-    format!("{version} (commit {commit}, cluster version {supports})")
-});
+static VERSION: LazyLock<String> = LazyLock::new(|| kindred_telemetry::server::version_line(&build()));
 
 fn build() -> Build {
     Build::current(env!("KINDRED_COMMIT"))
@@ -94,7 +66,7 @@ enum Command {
     ///
     /// On SIGTERM or SIGINT, the node turns unready, transfers its leadership and closes the store. SIGHUP reloads the
     /// certificates.
-    Serve(serve::Args),
+    Serve(kindred_serve::Args),
     /// Run a local three-region cluster for development.
     ///
     /// It also runs the console and a public gateway, on loopback only, and prints their URLs (`console_url` and `url`
@@ -124,12 +96,12 @@ enum Command {
     ///
     /// It serves gRPC-Web. On SIGTERM or SIGINT, it turns unready, ends streams and lets other calls finish. SIGHUP
     /// reloads the certificates.
-    Gateway(Box<gateway::Args>),
+    Gateway(Box<kindred_gateway_cli::Args>),
     /// Run the sidecar that checks tokens for NGINX and Envoy.
     ///
     /// Other gateways can use it too. On SIGTERM or SIGINT, it turns unready, lets checks finish and writes the state
     /// file. SIGHUP reloads the certificates.
-    Edge(sidecar::Args),
+    Edge(kindred_sidecar::Args),
     /// Check from outside that users can sign in, link, get their history, call and unlink.
     ///
     /// It calls the public gateway as a phone and a browser do, and names the step that failed. Without --interval, it
@@ -137,9 +109,9 @@ enum Command {
     ///
     /// JSON output is one line per round, with `ok`, `started_at_ms`, `steps` and `failure`. Each step has `step`, `ok`
     /// and `duration_ms`. `failure` is null, or has `step`, `reason`, `cause` and `advice`.
-    Probe(Box<probe::Args>),
+    Probe(Box<kindred_probe::Args>),
     /// Administer accounts, keys, nodes, shards and regions.
-    Ctl(ctl::Args),
+    Ctl(kindred_ctl::Args),
     /// Benchmark a local cluster; `compare` adds other systems.
     #[command(disable_help_flag = true)]
     Bench(tools::Args),
@@ -160,14 +132,14 @@ enum Command {
     /// `abandoned_accounts` were lost through --abandon-shards or with partly deleted slots, and their ids stay
     /// reserved. `found_again` counts the accounts restored to the account directory, and `deleted_again` the repeated
     /// deletions.
-    Recover(disaster_recovery::Args),
+    Recover(kindred_ctl::disaster_recovery::Args),
     /// Create and change the regions' key-encryption keys.
     Keys(region_keys::Args),
     /// Generate a CA and certificates that you distribute and renew yourself.
     Certificates(certificates::Args),
     /// Inspect a node's configuration.
     #[command(subcommand)]
-    Config(config::Command),
+    Config(kindred_config::show::Command),
     /// Print a shell's completion script.
     ///
     /// For bash, add `source <(kindred completion bash)` to ~/.bashrc. For zsh, add the same with `zsh` to ~/.zshrc,
@@ -187,22 +159,22 @@ enum Command {
     #[command(hide = true)]
     CheckGateway {
         #[command(flatten)]
-        gateway: Box<gateway::Args>,
+        gateway: Box<kindred_gateway_cli::Args>,
         #[arg(long, value_enum, default_value_t)]
         output: output::Output,
     },
     /// Validate the flags and variables of `probe`, for `setup`.
     #[command(hide = true)]
-    CheckProbe(Box<probe::Args>),
+    CheckProbe(Box<kindred_probe::Args>),
     /// Print the optimization level of this build, for benchmark reports.
     #[command(hide = true)]
     OptLevel,
 }
 
 fn main() -> ExitCode {
-    process::main(|| {
+    kindred_process::main(|| {
         tools::forward_help()?;
-        let result = run(output::parse_args_from::<Cli>(ctl::account::arguments()).command);
+        let result = run(output::parse_args_from::<Cli>(kindred_ctl::account::arguments()).command);
         kindred_telemetry::shutdown();
         result
     })
@@ -211,8 +183,8 @@ fn main() -> ExitCode {
 fn run(command: Command) -> anyhow::Result<()> {
     match command {
         Command::Setup(args) => runtime(1)?.block_on(setup::run(*args)),
-        Command::Agent(args) => runtime(1)?.block_on(agent::run(args)),
-        Command::Serve(args) => serve::run(args),
+        Command::Agent(args) => runtime(1)?.block_on(agent::run(args, build())),
+        Command::Serve(args) => kindred_serve::run(args, build()),
         Command::Dev(args) => runtime(1)?.block_on(dev::run(args)),
         Command::Demo(args) => tools::exec("demo", &args.arguments),
         Command::Chaos(args) => tools::exec("chaos", &args.arguments),
@@ -220,18 +192,18 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Companion(args) => runtime(1)?.block_on(companion::run(args)),
         Command::Token(args) => runtime(1)?.block_on(token::run(args)),
         Command::Gateway(args) => {
-            gateway::memory::keep_unused_pages_free();
-            runtime(0)?.block_on(gateway::run(*args))
+            kindred_gateway_cli::memory::keep_unused_pages_free();
+            runtime(0)?.block_on(kindred_gateway_cli::run(*args, build()))
         }
-        Command::Edge(args) => runtime(0)?.block_on(sidecar::run(args)),
-        Command::Probe(args) => runtime(1)?.block_on(probe::run(*args)),
-        Command::Ctl(args) => runtime(1)?.block_on(ctl::run(args)),
+        Command::Edge(args) => runtime(0)?.block_on(kindred_sidecar::run(args, build())),
+        Command::Probe(args) => runtime(1)?.block_on(kindred_probe::run(*args, build())),
+        Command::Ctl(args) => runtime(1)?.block_on(kindred_ctl::run(args)),
         Command::Bench(args) => tools::exec("bench", &args.arguments),
         Command::Sim(args) => tools::exec("sim", &args.arguments),
-        Command::Recover(args) => disaster_recovery::run(&args),
+        Command::Recover(args) => kindred_ctl::disaster_recovery::run(&args),
         Command::Keys(args) => region_keys::run(args),
         Command::Certificates(args) => certificates::run(&args),
-        Command::Config(command) => config::run(command),
+        Command::Config(command) => kindred_config::show::run(command),
         Command::Completion { shell } => {
             // The generator panics if it cannot write, as when the reader of a pipe has gone.
             let mut script = Vec::new();
@@ -244,7 +216,7 @@ fn run(command: Command) -> anyhow::Result<()> {
             Ok(clap_mangen::generate_to(Cli::command(), out)?)
         }
         Command::CheckGateway { gateway, output } => gateway.check().and_then(|()| output.print(&true, "valid")),
-        Command::CheckProbe(args) => probe::check(&args),
+        Command::CheckProbe(args) => kindred_probe::check(&args),
         Command::OptLevel => {
             println!("{}", env!("BUILT_WITH_OPT_LEVEL"));
             Ok(())

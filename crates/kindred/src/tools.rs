@@ -5,8 +5,8 @@ use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
-use kindred_cli::output::Exit;
-use kindred_cli::process::SERVER_BINARY_VAR;
+use kindred_process::SERVER_BINARY_VAR;
+use kindred_process::output::Exit;
 
 const TOOLS: [&str; 4] = ["demo", "chaos", "bench", "sim"];
 

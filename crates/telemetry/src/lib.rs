@@ -1,4 +1,6 @@
-//! Exports traces over OTLP and adds trace ids to logs.
+//! A server's logs, metrics and traces. Start with [`server`].
+//!
+//! Traces are exported over OTLP, and their ids are added to logs:
 //!
 //! ```text
 //!   kindred_wire::trace::Span ─► sampler ─► bounded queue ─► exporter thread ─► collector
@@ -7,12 +9,12 @@
 //! This crate owns the `OTEL_*` variables and the OpenTelemetry SDK. It must not know which spans exist.
 //!
 //! **Invariant:** no request waits for the collector. Spans are dropped while it is slow or gone.
-//!
-//! Start with [`Settings`] and [`start`].
 
 mod exporter;
 mod logs;
+pub mod metrics_port;
 mod sampler;
+pub mod server;
 mod settings;
 
 use std::collections::BTreeMap;

@@ -39,6 +39,7 @@ pub mod routing;
 pub mod shards;
 pub mod status;
 pub mod tasks;
+pub mod text;
 pub mod tls;
 pub mod token;
 pub mod trace;

@@ -4,7 +4,7 @@ import { once } from 'node:events';
 import { createServer } from 'node:net';
 
 /**
- * Reserves a loopback port until this process exits, as `free_ports` in crates/cli does. The port is below the
+ * Reserves a loopback port until this process exits, as `free_ports` in crates/launcher does. The port is below the
  * ephemeral range, so no connection takes it, and the UDP port of the same number is a lock against other tests.
  */
 export async function freePort(): Promise<number> {

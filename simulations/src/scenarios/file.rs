@@ -5,7 +5,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use kindred_cli::config::Join;
 use kindred_core::cluster::version::ClusterVersion;
 use serde::Deserialize;
 use toml::Table;
@@ -69,7 +68,7 @@ struct RawWorld {
     /// `accounts.reuse_deleted_ids`.
     reuse_deleted_ids: bool,
     /// `accounts.join`.
-    join: Join,
+    join: String,
     /// `events.retention`.
     event_retention: String,
     /// The highest cluster version that a node supports before its upgrade.
@@ -98,7 +97,7 @@ impl Default for RawWorld {
             split_above: "off".into(),
             automatic_placement: true,
             reuse_deleted_ids: false,
-            join: Join::Off,
+            join: "off".into(),
             event_retention: "3d".into(),
             upgrades_from: ClusterVersion::INITIAL.0,
             founds_for: "1d".into(),
@@ -290,12 +289,12 @@ impl Scenario {
         if !self.world.automatic_placement {
             setup.features.remove(&kindred_core::cluster::features::Feature::AutomaticPlacement);
         }
-        setup.split_above = kindred_cli::size::parse_or_off(&self.world.split_above).map_err(anyhow::Error::msg)?;
+        setup.split_above = kindred_process::size::parse_or_off(&self.world.split_above).map_err(anyhow::Error::msg)?;
         setup.bootstrap_window = Duration::from_millis(parse_ms(&self.world.founds_for)?);
         setup.event_retention = Duration::from_millis(parse_ms(&self.world.event_retention)?);
         setup.has_new_region_node = self.world.new_region_node;
         setup.reuses_deleted_ids = self.world.reuse_deleted_ids;
-        setup.join = self.world.join.for_node();
+        setup.join = self.world.join.parse().map_err(anyhow::Error::msg)?;
         setup.old_release = ClusterVersion(self.world.upgrades_from);
         setup.admission = self.admission.config(seed);
         Ok(setup)

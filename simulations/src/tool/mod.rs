@@ -71,8 +71,8 @@ enum Command {
 pub fn main() -> ExitCode {
     // The simulator has its own exit codes. The shared entry point only handles a closed standard output.
     let mut code = None;
-    let unfinished = kindred_cli::process::main(|| {
-        code = Some(output::finish(dispatch(kindred_cli::output::parse_args())));
+    let unfinished = kindred_process::main(|| {
+        code = Some(output::finish(dispatch(kindred_process::output::parse_args())));
         Ok(())
     });
     code.unwrap_or(unfinished)

@@ -1,9 +1,9 @@
-//! The simulator's exit codes and output. Formatting comes from [`kindred_cli::output`].
+//! The simulator's exit codes and output. Formatting comes from [`kindred_process::output`].
 
 use std::io::Write as _;
 use std::process::ExitCode;
 
-pub use kindred_cli::output::{Output, duration, fields, lines, table, thousands};
+pub use kindred_process::output::{Output, duration, fields, lines, table, thousands};
 use serde::Serialize;
 
 /// Exit codes of every command.
@@ -45,7 +45,12 @@ pub fn finish(result: anyhow::Result<u8>) -> ExitCode {
         Ok(code) => ExitCode::from(code),
         Err(error) => {
             let code = error.downcast_ref::<Exit>().map_or(exit::BROKEN, |exit| exit.code);
-            kindred_cli::output::print_error("sim", code, if code == exit::USAGE { "USAGE" } else { "FAILED" }, &error);
+            kindred_process::output::print_error(
+                "sim",
+                code,
+                if code == exit::USAGE { "USAGE" } else { "FAILED" },
+                &error,
+            );
             ExitCode::from(code)
         }
     }

@@ -38,7 +38,7 @@ pub struct Args {
     faults: FaultArgs,
     /// Print events that match this `tracing` filter, with simulated time.
     #[arg(long, value_name = "FILTER", num_args = 0..=1, default_missing_value = TRACE_DEFAULT,
-          value_parser = kindred_cli::log_filter::flag)]
+          value_parser = kindred_process::log_filter::flag)]
     trace: Option<String>,
 }
 
@@ -53,7 +53,7 @@ pub struct FaultArgs {
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     without_faults: Vec<String>,
     /// Inject no faults after this simulated time, such as 30s, or a number of milliseconds.
-    #[arg(long, value_name = "TIME", value_parser = kindred_cli::duration::millis)]
+    #[arg(long, value_name = "TIME", value_parser = kindred_process::duration::millis)]
     until_ms: Option<u64>,
 }
 

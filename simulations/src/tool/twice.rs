@@ -40,10 +40,10 @@ pub struct Args {
     #[arg(long)]
     jobs: Option<usize>,
     /// `tracing` filter for the events to compare.
-    #[arg(long, value_name = "FILTER", default_value = TRACE_DEFAULT, value_parser = kindred_cli::log_filter::flag)]
+    #[arg(long, value_name = "FILTER", default_value = TRACE_DEFAULT, value_parser = kindred_process::log_filter::flag)]
     trace: String,
     /// Wall-clock limit per run, such as 10m, or a number of seconds.
-    #[arg(long, value_name = "DURATION", default_value_t = 600, value_parser = kindred_cli::duration::seconds)]
+    #[arg(long, value_name = "DURATION", default_value_t = 600, value_parser = kindred_process::duration::seconds)]
     seed_limit: u64,
     /// Save both traces, histories and summaries of each differing seed in this directory.
     #[arg(long, value_name = "DIR")]

@@ -157,3 +157,17 @@ pub fn run_text(seed: u64, samples: &[&str], base: usize, mut check: impl FnMut(
     let samples = samples.iter().map(|text| text.as_bytes().to_vec()).collect();
     run(seed, samples, base, |bytes| check(&String::from_utf8_lossy(bytes)));
 }
+
+/// Like [`run`], for a parser of files. It must accept `valid`, and explain each refusal.
+pub fn run_file(seed: u64, valid: &[u8], base: usize, read: impl Fn(&std::path::Path) -> anyhow::Result<()>) {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("file");
+    std::fs::write(&path, valid).unwrap();
+    read(&path).unwrap();
+    run(seed, vec![valid.to_vec()], base, |bytes| {
+        std::fs::write(&path, bytes).unwrap();
+        if let Err(error) = read(&path) {
+            assert!(!format!("{error:#}").is_empty());
+        }
+    });
+}

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
-use kindred_cli::config::{Listen, OFF};
-use kindred_cli::launcher::{NodeProcess, free_ports};
+use kindred_config::{Listen, OFF};
+use kindred_launcher::{NodeProcess, free_ports};
 use kindred_tests::kindred;
 
 use crate::support::{temp_dir, wait_for, wait_ready};

@@ -4,9 +4,9 @@ use std::path::Path;
 use std::process::{Child, Command, Output};
 use std::sync::Arc;
 
-use kindred_cli::launcher::NodeProcess;
 use kindred_client::{Client, LinkedDevice};
 use kindred_core::id::SessionId;
+use kindred_launcher::NodeProcess;
 use kindred_tests::cluster::files;
 use kindred_tests::http::get;
 use kindred_tests::users::{Level, validate};

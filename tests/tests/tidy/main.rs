@@ -33,26 +33,50 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("gateway", "core wire admission health http client"),
     // `gateway` only for its listener's TLS and timeouts.
     ("backend", "core wire admission http frontend gateway"),
-    ("console", "core wire health http client cli"),
     ("backup", "core wire"),
-    ("telemetry", "wire"),
-    ("cli", "core wire admission health node client"),
+    // What the commands share.
+    ("process", "wire"),
+    ("config", "admission client core node process wire"),
+    ("reports", "client core health node process wire"),
+    ("connect", "client config core process reports wire"),
+    ("telemetry", "config core node process wire"),
+    ("launcher", "client config connect core node process reports wire"),
+    ("console", "core wire http client health process connect reports"),
+    // The commands. One uses another only for its flags and its types.
+    ("serve", "backend backup client config core gateway health node process replica rocks store telemetry wire"),
+    ("gateway-cli", "client config connect core gateway node process telemetry wire"),
+    ("sidecar", "client config connect core node process telemetry wire"),
+    ("probe", "client connect core node process telemetry wire"),
+    ("device-cli", "client connect core process reports wire"),
+    (
+        "ctl",
+        "backend backup client config connect console core device-cli health node process replica reports rocks \
+         serve store wire",
+    ),
+    (
+        "setup",
+        "backend backup client config connect core gateway gateway-cli health node probe process serve telemetry wire",
+    ),
     // `bench` and `chaos` only with the `tools` feature.
     (
         "kindred",
-        "core wire store rocks replica admission health node client gateway backend console backup telemetry cli bench \
-         chaos",
+        "backend bench chaos client config connect console core ctl device-cli gateway gateway-cli launcher probe \
+         process reports serve setup sidecar telemetry wire",
     ),
-    ("bench", "core wire store replica node client cli"),
-    ("chaos", "core wire health node client cli check recorder"),
+    ("bench", "core wire store replica node client process config connect reports launcher"),
+    ("chaos", "health core wire node check client process config connect reports launcher recorder"),
     ("check", ""),
     ("model", "core"),
     ("recorder", "core wire check client"),
     // `replica` and `node` only to restore backups into scratch stores. The nodes under test are real processes.
-    ("tests", "core wire store rocks replica node client backend backup cli check telemetry test-support"),
+    (
+        "tests",
+        "process config connect reports launcher client core wire backend backup check node replica test-support \
+         rocks store telemetry",
+    ),
     (
         "simulations",
-        "core wire store replica admission health frontend node client cli check model recorder schemas machine",
+        "admission health core wire store replica frontend node check process client model recorder schemas machine",
     ),
     // Judges encoded entries by the released schemas alone.
     ("references", ""),

@@ -9,7 +9,7 @@ const INTERNAL: [&str; 5] = ["kindred.raft.", "kindred.shard.", "kindred.storage
 
 /// Returns the path, package and text of each public proto file.
 fn public_protos() -> Vec<(PathBuf, String, String)> {
-    let all = [files("proto", "proto"), files("crates/kindred/proto", "proto")].concat().into_iter();
+    let all = [files("proto", "proto"), files("crates/sidecar/proto", "proto")].concat().into_iter();
     let public = all.filter_map(|(path, text)| {
         let package = text.lines().find_map(|line| line.strip_prefix("package ")?.strip_suffix(';'))?.to_owned();
         (!INTERNAL.iter().any(|prefix| package.starts_with(prefix))).then_some((path, package, text))

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::ValueEnum as _;
-use kindred_cli::output::Output;
+use kindred_process::output::Output;
 
 use super::{backup, compare, edge, fleet, idle, outage, overload, scale};
 use crate::harness::ClusterArgs;
@@ -36,7 +36,7 @@ pub(super) struct Args {
     #[arg(long, default_value_t = 9_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub(super) links: u32,
     /// Duration of each validation or mixed measurement.
-    #[arg(long, default_value_t = 5, value_parser = kindred_cli::duration::seconds_in::<u32>(1..=3600))]
+    #[arg(long, default_value_t = 5, value_parser = kindred_process::duration::seconds_in::<u32>(1..=3600))]
     pub(super) seconds: u32,
     /// Key skew of validations and mixed calls: session k is picked in proportion to 1 / k^ZIPF. 0 is uniform.
     #[arg(long, default_value_t = 0.99, value_parser = zipf)]

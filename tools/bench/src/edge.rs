@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use futures::{Stream, StreamExt as _, stream};
-use kindred_cli::output::{self, Output, table};
 use kindred_client::Client;
 use kindred_client::gateway::{Gateway, Options, Verdict};
 use kindred_core::crypto::canonical::sha256;
 use kindred_core::id::{AccountId, PublicKey, SessionId};
 use kindred_core::limits::{REVOCATION_TTL_MS, TOKEN_TTL_MS};
+use kindred_process::output::{self, Output, table};
 use kindred_wire::convert::raw;
 use kindred_wire::net::{Net as _, Tcp, incoming};
 use kindred_wire::pb::edge::v1 as pb;

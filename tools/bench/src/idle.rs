@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use kindred_cli::cluster::REGIONS;
-use kindred_cli::output::{self, Output, table};
-use kindred_cli::records::json_list;
 use kindred_core::env::Env;
+use kindred_launcher::cluster::REGIONS;
+use kindred_process::output::{self, Output, table};
+use kindred_reports::records::json_list;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -23,7 +23,7 @@ pub(super) struct Args {
           value_parser = clap::value_parser!(u32).range(1..=100))]
     shards: Vec<u32>,
     /// Measurement duration per cluster.
-    #[arg(long, default_value_t = 20, value_parser = kindred_cli::duration::seconds_in::<u32>(5..=3600))]
+    #[arg(long, default_value_t = 20, value_parser = kindred_process::duration::seconds_in::<u32>(5..=3600))]
     seconds: u32,
     #[command(flatten)]
     local: ClusterArgs,

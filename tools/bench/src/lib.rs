@@ -26,10 +26,10 @@ mod report;
 mod scale;
 mod workloads;
 
-use kindred_cli::config::Admission;
-use kindred_cli::output::{self, Exit, Output};
-use kindred_cli::process::interrupted;
+use kindred_config::Admission;
 use kindred_core::env::Env;
+use kindred_process::interrupted;
+use kindred_process::output::{self, Exit, Output};
 use kindred_wire::pb::session::v1::Level;
 
 use self::args::{Args, BenchCommand, Operation};
@@ -42,7 +42,7 @@ use self::workloads::validate::KeyDistribution;
 use self::workloads::watch::FanOut;
 
 pub fn main() -> std::process::ExitCode {
-    kindred_cli::process::run_tool(run(kindred_cli::output::parse_args()))
+    kindred_process::run_tool(run(kindred_process::output::parse_args()))
 }
 
 async fn run(args: Args) -> anyhow::Result<()> {

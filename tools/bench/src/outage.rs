@@ -11,14 +11,14 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures::StreamExt as _;
-use kindred_cli::connect::RpcContext as _;
-use kindred_cli::launcher::{self, free_ports};
-use kindred_cli::output::{self, Exit, Output, table};
-use kindred_cli::process::server_binary;
-use kindred_cli::records::json_list;
 use kindred_client::gateway::{Gateway, Options, Verdict};
 use kindred_client::{Client, LinkedDevice, request_id};
+use kindred_connect::RpcContext as _;
 use kindred_core::env::Env;
+use kindred_launcher::free_ports;
+use kindred_process::output::{self, Exit, Output, table};
+use kindred_process::server_binary;
+use kindred_reports::records::json_list;
 use kindred_wire::token::Audience;
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -279,7 +279,7 @@ struct Sidecar {
 impl Sidecar {
     fn start(harness: &Harness<'_>, tokens_max: usize) -> anyhow::Result<Self> {
         let address = format!("127.0.0.1:{}", free_ports(1)?[0]);
-        let mut command = launcher::command(&server_binary()?, None);
+        let mut command = kindred_launcher::command(&server_binary()?, None);
         command.args(["edge", "--lifeline", "--log", "error", "--listen", &address]);
         command.args(["--address", &harness.cluster.gateways().join(","), "--tokens", &tokens_max.to_string()]);
         // The sidecar then makes the same check as the in-process gateway, which sees no request and no proof.

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::Context as _;
-use kindred_cli::output::{Exit, thousands, timestamp};
 use kindred_core::env::Env;
+use kindred_process::output::{Exit, thousands, timestamp};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -28,7 +28,7 @@ pub(crate) fn save(file: &Path, results: &Value) -> anyhow::Result<()> {
 
 /// Reads what the subcommand `benchmark` has saved.
 pub(crate) fn load<T: DeserializeOwned>(file: &Path, benchmark: &str) -> anyhow::Result<T> {
-    let text = kindred_cli::text_file::read(file).with_context(|| format!("read {}", file.display()))?;
+    let text = kindred_process::text_file::read(file).with_context(|| format!("read {}", file.display()))?;
     serde_json::from_str(&text).map_err(|error| {
         Exit::usage(format!("{} is not a result of `kindred bench {benchmark} --save`: {error}", file.display()))
     })

@@ -1,7 +1,7 @@
 //! Prints the results of `kindred bench` as a table or JSON.
 
-use kindred_cli::cluster::REGIONS;
-use kindred_cli::output::table;
+use kindred_launcher::cluster::REGIONS;
+use kindred_process::output::table;
 use serde_json::{Value, json};
 
 use super::args::{Args, Operation};

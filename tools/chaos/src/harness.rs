@@ -10,14 +10,14 @@ use std::time::Duration;
 use anyhow::Context as _;
 use kindred_check::checkers::pairing::held_tickets::IN_MEMORY;
 use kindred_check::{Note, Recorder};
-use kindred_cli::cluster::{Cluster, Layout, Options, Topology};
-use kindred_cli::failpoints::FailpointClients;
-use kindred_cli::output::{Exit, Output, exit, json};
-use kindred_cli::process::{interrupted, server_binary};
 use kindred_client::Client;
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::{AccountId, RegionIndex, ShardId};
+use kindred_launcher::cluster::{Cluster, Layout, Options, Topology};
+use kindred_launcher::failpoints::FailpointClients;
+use kindred_process::output::{Exit, Output, exit, json};
+use kindred_process::{interrupted, server_binary};
 use kindred_recorder::driver::{Connections, Driver, NodeSelector, Timing};
 use kindred_wire::pb::admin::v1::GetClusterStatusReply;
 use serde::Serialize;
@@ -33,7 +33,7 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
     /// Log filter for the nodes, in RUST_LOG syntax.
-    #[arg(long, default_value = "warn,openraft=error", value_parser = kindred_cli::log_filter::flag)]
+    #[arg(long, default_value = "warn,openraft=error", value_parser = kindred_process::log_filter::flag)]
     log: String,
     /// Disable TLS between the nodes and for clients.
     #[arg(long)]
@@ -109,7 +109,7 @@ impl<'a> Run<'a> {
             account_recovery_wait: None,
             reuses_deleted_ids: false,
             backend: None,
-            admission: kindred_cli::config::Admission::default(),
+            admission: kindred_config::Admission::default(),
         };
         let cluster = Cluster::start_with_layout(options, layout, &env).await?;
         let failpoints =

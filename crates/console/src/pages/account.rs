@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use http::{StatusCode, Uri};
-use kindred_cli::records::{
+use kindred_client::Error;
+use kindred_core::id::{AccountId, SessionId, hex};
+use kindred_reports::records::{
     EXPIRY_ACTOR, RECOVERY_ACTOR, describe_account_recovery, describe_moves, describe_suspension, expiry, lifetime,
     role,
 };
-use kindred_cli::timeline::{Entry, Timeline, TimelineError, describe_audit_event};
-use kindred_client::Error;
-use kindred_core::id::{AccountId, SessionId, hex};
+use kindred_reports::timeline::{Entry, Timeline, TimelineError, describe_audit_event};
 use kindred_wire::caller::ReasonedActor;
 use kindred_wire::convert::{SESSION_EXPIRED, raw, tombstone_advice, tombstone_reason_name};
 use kindred_wire::pasted;

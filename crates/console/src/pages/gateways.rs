@@ -1,6 +1,6 @@
 //! The overview's section on gateways.
 
-use kindred_cli::topology::status::gateways::{Gateway, clock_offset};
+use kindred_reports::topology::status::gateways::{Gateway, clock_offset};
 use kindred_wire::pb::status::v1::ListGatewaysReply;
 
 use crate::view::Tone;

@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use http::Uri;
-use kindred_cli::health::answer::{Answer, Scope, span};
-use kindred_cli::health::capitalized;
-use kindred_cli::health::success::journeys;
-use kindred_cli::topology::balance::{Balance, copying_to, pending_move};
-use kindred_cli::topology::status::gateways::{clock_offset, findings};
-use kindred_cli::topology::{self, Tolerance, has_leader};
 use kindred_health::limits::WINDOW_SECONDS_DEFAULT;
 use kindred_health::snapshot::Snapshot;
 use kindred_health::steps::Journey;
+use kindred_reports::health::answer::{Answer, Scope, span};
+use kindred_reports::health::capitalized;
+use kindred_reports::health::success::journeys;
+use kindred_reports::topology::balance::{Balance, copying_to, pending_move};
+use kindred_reports::topology::status::gateways::{clock_offset, findings};
+use kindred_reports::topology::{self, Tolerance, has_leader};
 use kindred_wire::pb::admin::v1::{
     GetClusterStatusReply, GetLinkingReply, GetTopologyReply, NodeStanding, NodeState, RolloutState, ShardStanding,
 };

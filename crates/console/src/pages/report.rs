@@ -1,11 +1,11 @@
 //! The incident report: the evidence for a post-mortem, in one file.
 
-use kindred_cli::health::answer::{Answer, Scope};
-use kindred_cli::health::breakdown::{breakdown, leading_dimension};
-use kindred_cli::health::timeline::period;
-use kindred_cli::health::{dimension, percent};
-use kindred_cli::output::timestamp;
 use kindred_health::snapshot::Snapshot;
+use kindred_process::output::timestamp;
+use kindred_reports::health::answer::{Answer, Scope};
+use kindred_reports::health::breakdown::{breakdown, leading_dimension};
+use kindred_reports::health::timeline::period;
+use kindred_reports::health::{dimension, percent};
 use kindred_wire::pb::admin::v1::{GetLinkingReply, Rollout};
 
 use super::health::{answer, tables};

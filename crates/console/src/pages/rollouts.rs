@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use http::Uri;
-use kindred_cli::health::capitalized;
 use kindred_core::limits::{CODE_TICKET_TTL_MS, CODE_TRIES_MAX, QR_TICKET_TTL_MS};
 use kindred_health::guardrail::REFUSED_SHARE_MAX;
 use kindred_health::outcome::Outcome;
+use kindred_reports::health::capitalized;
 use kindred_wire::pb::admin::v1::{LinkingPolicy, Rollout, RolloutProgress, RolloutStage, RolloutState, StepUp};
 
 use super::{author, incidents};

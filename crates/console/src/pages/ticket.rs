@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use http::{StatusCode, Uri};
-use kindred_cli::output::timestamp;
 use kindred_client::Qr;
 use kindred_core::id::{AccountId, TicketId};
+use kindred_process::output::timestamp;
 use kindred_wire::pasted;
 use kindred_wire::pb::handoff::v1::State as HandoffState;
 use kindred_wire::pb::status::v1::{Cohort, GetTicketReply, HandoffSummary, Stage};

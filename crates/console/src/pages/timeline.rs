@@ -1,8 +1,8 @@
 //! What happened in a period.
 
-use kindred_cli::health::capitalized;
-use kindred_cli::health::timeline::{self, EventKind};
 use kindred_health::snapshot::{Anomaly, OperatorAction, Snapshot};
+use kindred_reports::health::capitalized;
+use kindred_reports::health::timeline::{self, EventKind};
 use kindred_wire::pb::admin::v1::GetLinkingReply;
 
 use super::{author, rollouts};

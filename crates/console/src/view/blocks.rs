@@ -3,8 +3,8 @@
 use std::cmp::Ordering;
 
 use askama::Template;
-use kindred_cli::connect::rpc_error;
 use kindred_client::Error;
+use kindred_connect::rpc_error;
 use kindred_wire::reason::Reason;
 
 use super::Tone;

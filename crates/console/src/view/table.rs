@@ -1,8 +1,8 @@
 //! Tables. On a narrow screen each row becomes a list of labelled values.
 
 use askama::Template;
-use kindred_cli::output::{thousands, timestamp};
 use kindred_core::id::hex;
+use kindred_process::output::{thousands, timestamp};
 
 use super::Tone;
 use super::charts::length;

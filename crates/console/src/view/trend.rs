@@ -3,10 +3,10 @@
 use std::ops::Range;
 
 use askama::Template;
-use kindred_cli::health::series::{Point, SMOOTHED_INTERVALS_MAX, Series};
-use kindred_cli::health::timeline::{Event, clock};
-use kindred_cli::health::{count, percent};
-use kindred_cli::output::thousands;
+use kindred_process::output::thousands;
+use kindred_reports::health::series::{Point, SMOOTHED_INTERVALS_MAX, Series};
+use kindred_reports::health::timeline::{Event, clock};
+use kindred_reports::health::{count, percent};
 
 use super::charts::{length, position};
 use super::text::{duration, share};
@@ -142,9 +142,9 @@ fn markers(events: &[Event], period: &Range<u64>) -> Vec<Marker> {
 
 #[cfg(test)]
 mod tests {
-    use kindred_cli::health::answer::{Answer, Scope};
-    use kindred_cli::health::timeline::{events, period};
     use kindred_health::snapshot::{self, Interval, Snapshot};
+    use kindred_reports::health::answer::{Answer, Scope};
+    use kindred_reports::health::timeline::{events, period};
 
     use super::*;
 

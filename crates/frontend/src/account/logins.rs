@@ -44,6 +44,16 @@ pub enum JoinMode {
     Allowed,
 }
 
+impl std::str::FromStr for JoinMode {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let mut all = [Self::Off, Self::Approval, Self::Allowed].into_iter();
+        let found = all.find(|mode| text.trim().eq_ignore_ascii_case(mode.name()));
+        found.ok_or_else(|| format!("invalid value `{text}`, expected `off`, `approval` or `allowed`"))
+    }
+}
+
 impl JoinMode {
     /// The value of `accounts.join`.
     pub fn name(self) -> &'static str {

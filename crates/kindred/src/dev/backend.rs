@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use kindred_backend::{ApiKeys, WebhookSecrets};
-use kindred_cli::cluster::{BackendOptions, WebhookOptions};
-use kindred_cli::config::Listen;
-use kindred_cli::output::Exit;
+use kindred_config::Listen;
 use kindred_core::env::Env;
 use kindred_core::id::hex;
+use kindred_launcher::cluster::{BackendOptions, WebhookOptions};
+use kindred_process::output::Exit;
 use serde_json::{Value, json};
 
 const URL_VARIABLE: &str = "KINDRED_BACKEND_URL";

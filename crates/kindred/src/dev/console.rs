@@ -3,10 +3,9 @@
 use std::net::Ipv4Addr;
 
 use anyhow::Context as _;
-use kindred_cli::cluster::Cluster;
-use kindred_cli::connect;
 use kindred_console::Console;
 use kindred_core::env::Env;
+use kindred_launcher::cluster::Cluster;
 use kindred_wire::caller::Role;
 use tokio::net::TcpListener;
 
@@ -29,6 +28,6 @@ impl ConsoleArgs {
 }
 
 pub(super) fn start(listener: TcpListener, cluster: &Cluster, env: &Env) -> anyhow::Result<Console> {
-    let net = connect::net(cluster.tls.as_deref(), Role::Operator.name())?;
+    let net = kindred_connect::net(cluster.tls.as_deref(), Role::Operator.name())?;
     Ok(Console::new(listener, &net, &cluster.gateways(), env)?)
 }

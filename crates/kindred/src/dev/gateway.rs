@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
-use kindred_cli::cluster::Cluster;
-use kindred_cli::output::Exit;
 use kindred_core::env::Env;
 use kindred_gateway::{AllowedOrigin, Config, GatewayName, LinkUrl, Ownership, PublicGateway, demo};
+use kindred_launcher::cluster::Cluster;
+use kindred_process::output::Exit;
 use tokio::net::TcpListener;
 
 use super::lan::{Lan, LanListener};
@@ -81,7 +81,7 @@ impl GatewayArgs {
         let mut config =
             Config { origins: self.allow_origin, link_url: self.link_url, ..Config::new(Ownership::Development) };
         config.dpop.required = !self.allow_bearer_tokens;
-        config.release = crate::gateway::release();
+        config.release = kindred_gateway_cli::release(&crate::build());
         config.has_status_page = true;
         // Both listeners get the same routes, and so share the relay's blobs.
         let routes = demo::router(env, self.demo_assets.as_deref());

@@ -10,18 +10,17 @@ use std::io::{IsTerminal as _, Write as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kindred_cli::cluster::{Cluster, Options, StoredLayout, Topology};
-use kindred_cli::launcher::NodeProcess;
-use kindred_cli::output::{Exit, Output, table};
-use kindred_cli::process::signals::{self, Hangup};
-use kindred_cli::records::json_list;
+use kindred_launcher::NodeProcess;
+use kindred_launcher::cluster::{Cluster, Options, StoredLayout, Topology};
+use kindred_process::output::{Exit, Output, table};
+use kindred_process::signals::{self, Hangup};
+use kindred_reports::records::json_list;
 use serde_json::json;
 
 use self::backend::{BackendArgs, BackendSettings};
 use self::console::ConsoleArgs;
 use self::gateway::{Endpoints, GatewayArgs};
 use self::lan::LanArgs;
-pub use self::lan::address::Host;
 use self::ports::{PortArgs, Ports};
 
 #[derive(Debug, clap::Args)]
@@ -30,7 +29,7 @@ pub struct Args {
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
     /// Log filter for the nodes.
-    #[arg(long, default_value = "info,openraft=error", value_parser = kindred_cli::log_filter::flag)]
+    #[arg(long, default_value = "info,openraft=error", value_parser = kindred_process::log_filter::flag)]
     log: String,
     /// Shards per region [default: 1, or the number that --data was created with].
     #[arg(long)]
@@ -83,7 +82,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         worker_threads: 1,
         topology: Topology::Addresses(ports.addresses.clone()),
         account_recovery_wait: Some(args.recovery_wait),
-        admission: kindred_cli::config::Admission::default(),
+        admission: kindred_config::Admission::default(),
         reuses_deleted_ids: args.reuse_deleted_ids,
         backend: Some(backend),
     };

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 
 use anyhow::{Context as _, bail};
-use kindred_cli::cluster::{REGIONS, StoredLayout};
-use kindred_cli::config::{Listen, OFF};
-use kindred_cli::launcher::free_ports;
-use kindred_cli::output::Exit;
+use kindred_config::{Listen, OFF};
+use kindred_launcher::cluster::{REGIONS, StoredLayout};
+use kindred_launcher::free_ports;
+use kindred_process::output::Exit;
 
 /// The port of the CLI's default `--address`.
 const DEFAULT_PORT: u16 = 7400;

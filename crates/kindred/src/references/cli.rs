@@ -1,7 +1,7 @@
 //! cli.md and the pages below it, from clap's commands and the exit codes.
 
 use clap::CommandFactory as _;
-use kindred_cli::output::exit;
+use kindred_process::output::exit;
 use kindred_references::commands::{sections, visible};
 
 use super::{check, doc_comment, read, summary, table};
@@ -28,7 +28,7 @@ fn pages_are_current() {
         [format!("[`{name}`](cli/{page}.md#kindred-{name})"), summary(&command.get_about().unwrap().to_string())]
     });
 
-    let source = read("crates/cli/src/output.rs");
+    let source = read("crates/process/src/output.rs");
     let codes = [
         ("OK", exit::OK),
         ("FAILED", exit::FAILED),

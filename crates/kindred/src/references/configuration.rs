@@ -1,6 +1,6 @@
 //! configuration.md, from the fields of the configuration structs, their doc comments and their defaults.
 
-use kindred_cli::config::{Config, Limits, Raft};
+use kindred_config::{Config, Limits, Raft};
 use kindred_references::{prose, wrap};
 use serde_json::{Value, json};
 
@@ -108,7 +108,7 @@ fn assert_blocks_load(sections: &str) {
 
 #[test]
 fn page_is_current() {
-    let files = std::fs::read_dir(root().join("crates/cli/src/config")).unwrap();
+    let files = std::fs::read_dir(root().join("crates/config/src")).unwrap();
     let source: String = files.map(|file| read(file.unwrap().path())).collect();
     let defaults = json!(serde_json::from_value::<Config>(required()).unwrap());
     let examples: Value = toml::from_str(include_str!("examples.toml")).unwrap();

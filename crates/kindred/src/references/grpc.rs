@@ -16,7 +16,7 @@ const SIDECAR: &str = "sidecar";
 
 pub(super) fn descriptors() -> DescriptorPool {
     let mut pool = DescriptorPool::decode(FILE_DESCRIPTOR_SET).unwrap();
-    pool.decode_file_descriptor_set(crate::sidecar::grpc::DESCRIPTORS).unwrap();
+    pool.decode_file_descriptor_set(kindred_sidecar::grpc::DESCRIPTORS).unwrap();
     pool
 }
 

@@ -104,11 +104,11 @@ fn page_is_current() {
         EVENT_RETENTION_MS_DEFAULT, EVENT_RETENTION_MS_MAX, EVENT_BATCH_MAX, WEBHOOKS_MAX, WEBHOOK_EVENTS_HELD_MAX,
         FAULT_ANNOUNCEMENT_DELAY_MS, FAULT_RECORD_LOST_MS, ANNOUNCED_FAULTS_MAX,
     });
-    let probe = limits! { crate::probe::limits, "crates/kindred/src/probe/limits.rs":
+    let probe = limits! { kindred_probe::limits, "crates/probe/src/limits.rs":
         ROUND_SECONDS_MAX, INTERVAL_SECONDS_MAX, CONFIRMATION_INTERVAL.as_millis(), CLEANUP_TIMEOUT.as_millis(),
         LOGIN_REUSE_SECONDS_MAX, LOGIN_BYTES_MAX, RESPONSE_BYTES_MAX,
     };
-    let setup = limits! { crate::deployment::limits, "crates/kindred/src/deployment/limits.rs":
+    let setup = limits! { kindred_setup::deployment::limits, "crates/setup/src/deployment/limits.rs":
         INVITATION_SECONDS_MAX, INVITATIONS_MAX, JOIN_CONNECTIONS_MAX, JOIN_MESSAGE_BYTES_MAX, JOIN_TIMEOUT.as_millis(),
         START_TIMEOUT.as_millis(), TASK_TIMEOUT.as_millis(), CERTIFICATE_SECONDS_MIN, CERTIFICATE_SECONDS_MAX,
         PROVIDER_STATE_TIMEOUT.as_millis(),

@@ -1,7 +1,8 @@
 //! metrics.md, from the crates' metric tables.
 
+use kindred_telemetry::server::{self, Row};
+
 use super::{check, table};
-use crate::telemetry::{self, Row};
 
 /// The metric tables, under the heading of the programs that export them.
 const SECTIONS: [(&str, &[&[Row]]); 6] = [
@@ -12,14 +13,14 @@ const SECTIONS: [(&str, &[&[Row]]); 6] = [
             kindred_replica::metrics::ALL,
             kindred_node::metrics::ALL,
             kindred_backend::metrics::ALL,
-            telemetry::sampler::ALL,
+            kindred_serve::sampler::ALL,
         ],
     ),
-    ("Sidecar", &[crate::sidecar::metrics::ALL]),
+    ("Sidecar", &[kindred_sidecar::metrics::ALL]),
     ("Public gateway", &[kindred_gateway::metrics::ALL]),
-    ("Probe", &[crate::probe::metrics::ALL]),
-    ("Agent", &[crate::agent::status::METRICS]),
-    ("All servers", &[kindred_wire::metrics::ALL, telemetry::ALL]),
+    ("Probe", &[kindred_probe::metrics::ALL]),
+    ("Agent", &[kindred_setup::agent::status::METRICS]),
+    ("All servers", &[kindred_wire::metrics::ALL, server::ALL]),
 ];
 
 #[test]

@@ -16,7 +16,9 @@ pub mod table;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use record::{Row, RunRecord};
 use serde::Serialize;
+use table::Filter;
 
 use super::list;
 use crate::world::Network;
@@ -24,8 +26,6 @@ use crate::world::Network;
 use super::child::{self, Job, RunStatus};
 use super::output::{self, Exit, Output, exit, print};
 use super::run::FaultArgs;
-use record::{Row, RunRecord};
-use table::Filter;
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -56,7 +56,7 @@ pub struct Args {
     #[command(flatten)]
     filter: Filter,
     /// Wall-clock limit for the run, such as 10m, or a number of seconds.
-    #[arg(long, value_name = "DURATION", default_value_t = 600, value_parser = kindred_cli::duration::seconds)]
+    #[arg(long, value_name = "DURATION", default_value_t = 600, value_parser = kindred_process::duration::seconds)]
     seed_limit: u64,
 }
 

@@ -16,10 +16,10 @@ pub struct Filter {
     #[arg(long)]
     session: Option<String>,
     /// Hide events before this simulated time, such as 1500ms, or a number of seconds.
-    #[arg(long, value_name = "TIME", value_parser = kindred_cli::duration::fractional_seconds)]
+    #[arg(long, value_name = "TIME", value_parser = kindred_process::duration::fractional_seconds)]
     from: Option<f64>,
     /// Hide events after this simulated time, such as 1500ms, or a number of seconds.
-    #[arg(long, value_name = "TIME", value_parser = kindred_cli::duration::fractional_seconds)]
+    #[arg(long, value_name = "TIME", value_parser = kindred_process::duration::fractional_seconds)]
     to: Option<f64>,
     /// Show only client operations, without faults or leader changes.
     #[arg(long)]

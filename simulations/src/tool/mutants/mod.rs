@@ -44,7 +44,7 @@ pub struct Args {
     #[arg(long)]
     jobs: Option<usize>,
     /// Wall-clock limit per seed, such as 10m, or a number of seconds.
-    #[arg(long, value_name = "DURATION", default_value_t = 600, value_parser = kindred_cli::duration::seconds)]
+    #[arg(long, value_name = "DURATION", default_value_t = 600, value_parser = kindred_process::duration::seconds)]
     seed_limit: u64,
     /// Use this binary, built with `--cfg kindred_mutants`, instead of building one.
     #[arg(long, value_name = "FILE")]

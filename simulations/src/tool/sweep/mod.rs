@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures::StreamExt as _;
-use kindred_cli::process::signals;
+use kindred_process::signals;
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -56,10 +56,10 @@ pub struct Args {
     #[arg(long, value_name = "DIR")]
     keep_failures: Option<PathBuf>,
     /// Wall-clock limit per seed, such as 10m, or a number of seconds.
-    #[arg(long, value_name = "DURATION", default_value_t = 600, value_parser = kindred_cli::duration::seconds)]
+    #[arg(long, value_name = "DURATION", default_value_t = 600, value_parser = kindred_process::duration::seconds)]
     seed_limit: u64,
     /// Start no new seed after this long, such as 20m, or a number of seconds.
-    #[arg(long, value_name = "DURATION", value_parser = kindred_cli::duration::seconds)]
+    #[arg(long, value_name = "DURATION", value_parser = kindred_process::duration::seconds)]
     time_limit: Option<u64>,
     /// Start no new seed after this many have failed.
     #[arg(long, value_name = "N", default_value_t = 20)]

@@ -5,8 +5,8 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kindred_cli::import::install;
 use kindred_client::{Client, RetryPolicy};
+use kindred_connect::import::install;
 use kindred_core::account::set_digest;
 use kindred_core::id::{AccountId, SessionId};
 use kindred_core::limits::{COMPANION_LIMIT_MAX, DISPLAY_NAME_BYTES_MAX};

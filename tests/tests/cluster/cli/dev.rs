@@ -3,7 +3,7 @@
 use std::net::{TcpListener, UdpSocket};
 use std::path::Path;
 
-use kindred_cli::launcher::free_ports;
+use kindred_launcher::free_ports;
 use kindred_tests::dev::DevCluster;
 use kindred_tests::{MACHINE_LOCK, kindred, run_test};
 

@@ -1,6 +1,6 @@
 //! Users' text in the output of the commands.
 
-use kindred_cli::text::is_active;
+use kindred_process::text::is_active;
 use kindred_tests::{kindred, run_test};
 
 use crate::support::{addresses, start, temp_dir};

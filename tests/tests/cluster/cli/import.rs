@@ -3,13 +3,13 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kindred_cli::config::Listen;
-use kindred_cli::launcher::{NodeProcess, free_ports};
 use kindred_client::gateway::{self, CloseReason, Gateway, Verdict};
 use kindred_client::revocations::EndReason;
 use kindred_client::{Client, LinkedDevice, RetryPolicy};
+use kindred_config::Listen;
 use kindred_core::cluster::instance::Instance;
 use kindred_core::id::ClusterId;
+use kindred_launcher::{NodeProcess, free_ports};
 use kindred_tests::http::get;
 use kindred_tests::users::device_info;
 use kindred_tests::{TestUsers, WAIT_TIMEOUT, kindred, run_test};

@@ -3,7 +3,7 @@
 use std::io::{BufRead as _, BufReader, Lines};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
-use kindred_cli::launcher::free_ports;
+use kindred_launcher::free_ports;
 use kindred_tests::dev::DevCluster;
 use kindred_tests::run_test;
 use serde_json::{Value, json};

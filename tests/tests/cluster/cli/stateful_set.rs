@@ -4,10 +4,10 @@ use std::process::{Command, Output};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kindred_cli::config::{Listen, OFF};
-use kindred_cli::launcher::{NodeProcess, free_ports};
 use kindred_client::Client;
+use kindred_config::{Listen, OFF};
 use kindred_core::limits::NODES_PER_DIRECTORY_SHARD;
+use kindred_launcher::{NodeProcess, free_ports};
 use kindred_tests::{TestUsers, kindred};
 use kindred_wire::net::Tcp;
 use serde_json::Value;

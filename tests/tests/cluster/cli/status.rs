@@ -1,7 +1,7 @@
 //! `kindred ctl status`, against real nodes and against topologies that are too large to start.
 
-use kindred_cli::topology::pending_change;
-use kindred_cli::topology::status::{Level, Report, SCREEN_COLUMNS_MAX, SCREEN_LINES_MAX};
+use kindred_reports::topology::pending_change;
+use kindred_reports::topology::status::{Level, Report, SCREEN_COLUMNS_MAX, SCREEN_LINES_MAX};
 use kindred_tests::run_long_test;
 use kindred_wire::pb::admin::v1 as pb;
 use serde_json::{Value, json};

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use kindred_cli::launcher::Signal;
+use kindred_launcher::Signal;
 use kindred_tests::{Cluster, Options, kindred, run_test};
 use serde_json::Value;
 

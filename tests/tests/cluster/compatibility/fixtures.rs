@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
-use kindred_cli::cluster::StoredLayout;
+use kindred_launcher::cluster::StoredLayout;
 use kindred_tests::dev::DevCluster;
 use serde_json::Value;
 use tempfile::TempDir;

@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use kindred_cli::launcher::get_metrics;
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::id::{RegionIndex, ShardId};
 use kindred_core::state_machine::apply::apply;
 use kindred_core::state_machine::command::{Command, Entry};
+use kindred_launcher::get_metrics;
 use kindred_replica::raft::codec::Compact as _;
 use kindred_replica::raft::types::LogEntry;
 use kindred_replica::state::decode_position;

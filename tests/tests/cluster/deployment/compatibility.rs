@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kindred_cli::certificates::managed;
+use kindred_config::certificates::managed;
 use kindred_core::crypto::canonical::sha256;
 use kindred_core::id::hex;
 use kindred_tests::run_long_test;

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::routing::get;
-use kindred_cli::certificates::managed;
 use kindred_client::{Client, RetryPolicy};
+use kindred_config::certificates::managed;
 use kindred_tests::namespace::Namespace;
 use kindred_tests::{WAIT_TIMEOUT, kindred};
 use kindred_wire::caller::Role;

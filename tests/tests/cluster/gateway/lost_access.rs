@@ -1,7 +1,7 @@
 //! Access that was taken away stays away through a pause, a refused certificate and a restore.
 
-use kindred_cli::launcher::Signal;
 use kindred_client::LinkedDevice;
+use kindred_launcher::Signal;
 use kindred_tests::users::{Level, validate};
 use kindred_tests::{ValidationResult, kindred, run_test};
 use kindred_wire::token::Audience;

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::process::Stdio;
 
-use kindred_cli::launcher::free_ports;
 use kindred_client::LinkedDevice;
+use kindred_launcher::free_ports;
 use kindred_tests::cluster::EXTRA_NODE;
 use kindred_tests::http::send_request;
 use kindred_tests::{Cluster, REGIONS, run_test};

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kindred_cli::launcher::Signal;
 use kindred_client::revocations::{EndReason, Feed, FeedEvent};
 use kindred_client::{Approve, Client, LinkedDevice, Operator};
 use kindred_core::id::SessionId;
+use kindred_launcher::Signal;
 use kindred_tests::users::device_info;
 use kindred_tests::{Cluster, REGIONS, TestUsers, WAIT_TIMEOUT, run_test};
 use tokio::sync::mpsc;

@@ -6,9 +6,9 @@ use std::path::Path;
 use std::process::Stdio;
 use std::sync::Arc;
 
-use kindred_cli::launcher::free_ports;
 use kindred_client::gateway::{CloseReason, Gateway, Options as GatewayOptions, Verdict};
 use kindred_client::{Client, LinkedDevice, env};
+use kindred_launcher::free_ports;
 use kindred_tests::http::send_request;
 use kindred_tests::{Cluster, REGIONS, TestUsers, WAIT_TIMEOUT, eventually, kindred, run_test};
 use kindred_wire::convert::raw;

@@ -5,8 +5,8 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use kindred_cli::launcher::{Signal, free_ports};
 use kindred_client::Client;
+use kindred_launcher::{Signal, free_ports};
 use kindred_tests::cluster::EXTRA_NODE;
 use kindred_tests::http::{get, metric};
 use kindred_tests::users::{Level, validate};

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use kindred_cli::launcher::{self, Signal, free_ports};
+use kindred_launcher::{Signal, free_ports};
 use kindred_tests::http::{get, metric};
 use kindred_tests::{binary, run_test};
 use kindred_wire::net::channel;
@@ -73,7 +73,7 @@ impl Fixture {
 
     /// A `kindred` command that runs after the shell command `prelude`.
     fn command(&self, prelude: &str, arguments: &[&str]) -> Command {
-        let mut command = launcher::command("sh".as_ref(), None);
+        let mut command = kindred_launcher::command("sh".as_ref(), None);
         command.args(["-ec", &format!("{prelude}\nexec \"$@\""), "sh"]).arg(binary().unwrap()).args(arguments);
         command.current_dir(self.dir.path()).env("KINDRED_ADDRESS", &self.gateway).env("KINDRED_TLS", ".");
         command

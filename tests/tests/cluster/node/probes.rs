@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kindred_cli::launcher::Signal;
+use kindred_launcher::Signal;
 use kindred_tests::http::{get, metric};
 use kindred_tests::{REGIONS, TestUsers, run_test};
 

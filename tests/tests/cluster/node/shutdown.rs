@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
-use kindred_cli::launcher::Signal;
 use kindred_core::id::{AccountId, SessionId};
+use kindred_launcher::Signal;
 use kindred_tests::users::{Level, validate};
 use kindred_tests::{REGIONS, ValidationResult, run_test};
 use parking_lot::Mutex;

@@ -1,6 +1,6 @@
 //! A stream that the gateway ends on purpose tells its device to reconnect at once.
 
-use kindred_cli::launcher::Signal;
+use kindred_launcher::Signal;
 use kindred_tests::run_test;
 use kindred_wire::status::metadata;
 

@@ -7,8 +7,8 @@ use std::fs;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kindred_cli::launcher::Signal;
 use kindred_client::LinkedDevice;
+use kindred_launcher::Signal;
 use kindred_tests::run_test;
 use kindred_wire::pb::pairing::v1::{NetworkMatch, RequestContext};
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use kindred_cli::launcher::Signal;
 use kindred_client::RetryPolicy;
+use kindred_launcher::Signal;
 use kindred_tests::http::{get, metric};
 use kindred_tests::run_test;
 use kindred_wire::pb::session::v1::watch_account_reply::Event;

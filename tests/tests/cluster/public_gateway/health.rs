@@ -1,6 +1,6 @@
 //! What gateways report, as `kindred ctl status` and health show it.
 
-use kindred_cli::launcher::Signal;
+use kindred_launcher::Signal;
 use kindred_tests::http::send_request;
 use kindred_tests::run_test;
 use kindred_wire::metrics::{LISTENER_EXPIRING, LISTENER_EXPIRY};

@@ -4,9 +4,9 @@ use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use futures::future::join_all;
-use kindred_cli::process::open_files;
 use kindred_client::{Client, LinkedDevice};
 use kindred_core::model::Requester;
+use kindred_process::open_files;
 use kindred_tests::users::device_info;
 use kindred_tests::{run_long_test, run_test};
 use kindred_wire::pb::pairing::v1::WatchTicketRequest;

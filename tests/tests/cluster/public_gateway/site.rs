@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
-use kindred_cli::config::Listen;
-use kindred_cli::launcher::{NodeProcess, Signal, free_ports};
 use kindred_client::{Client, LinkedDevice};
+use kindred_config::Listen;
+use kindred_launcher::{NodeProcess, Signal, free_ports};
 use kindred_tests::http::{get, metric};
 use kindred_tests::{TestUsers, kindred};
 use kindred_wire::net::Tcp;

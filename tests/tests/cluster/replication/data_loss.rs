@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use kindred_cli::launcher::Signal;
 use kindred_core::model::Requester;
+use kindred_launcher::Signal;
 use kindred_tests::failpoints::Replicas;
 use kindred_tests::users::{Level, device_info, validate};
 use kindred_tests::{Cluster, Options, REGIONS, TestUsers, ValidationResult, eventually, run_test};

@@ -8,8 +8,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::future::{join_all, select};
-use kindred_cli::region_keys::KekFile;
 use kindred_client::{Client, Error, Gateway, LinkedDevice, Operator, RetryPolicy, Verdict, env};
+use kindred_config::region_keys::KekFile;
 use kindred_core::cluster::settings::{self, Settings};
 use kindred_core::cluster::shard_map::{ShardMap, Stage};
 use kindred_core::cluster::slots::Slots;

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use kindred_cli::launcher::free_ports;
 use kindred_core::id::hex;
+use kindred_launcher::free_ports;
 use kindred_tests::http::get;
 use kindred_tests::{kindred, run_test};
 

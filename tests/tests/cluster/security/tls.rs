@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kindred_cli::launcher::Signal;
+use kindred_launcher::Signal;
 use kindred_tests::cluster::make_certificates;
 use kindred_tests::http::{get, metric};
 use kindred_tests::{Cluster, Options, REGIONS, TestUsers, WAIT_TIMEOUT, run_test};

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::os::unix::ffi::OsStringExt as _;
 use std::sync::Arc;
 
-use kindred_cli::launcher::free_ports;
+use kindred_launcher::free_ports;
 use kindred_telemetry::Settings;
 use kindred_tests::http::{get, send_request};
 use kindred_tests::run_test;

@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use kindred_cli::launcher::{Signal, free_ports};
+use kindred_launcher::{Signal, free_ports};
 use kindred_tests::http::{get, metric};
 use kindred_tests::kindred;
 use rustix::process::{Pid, kill_process};

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use kindred_cli::launcher::Signal;
 use kindred_client::Client;
+use kindred_launcher::Signal;
 use kindred_tests::{Cluster, Options, REGIONS, TestUsers, WAIT_TIMEOUT, run_test};
 use kindred_wire::net::Tcp;
 use kindred_wire::token::Audience;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use kindred_cli::config::Listen;
-use kindred_cli::launcher::{self, NodeProcess, free_ports};
+use kindred_config::Listen;
+use kindred_launcher::{NodeProcess, free_ports};
 use kindred_tests::cluster::Node;
 use kindred_tests::{Cluster, REGIONS, binary, run_test};
 use kindred_wire::reason::Reason;
@@ -67,7 +67,7 @@ fn restart_on_small_disk(node: &mut Node, mebibytes: u32) -> PathBuf {
     std::fs::rename(&data, &saved).unwrap();
     std::fs::create_dir(&data).unwrap();
     let script = r#"mount -t tmpfs -o "size=$1m" tmpfs "$2" && cp -r "$3"/. "$2" && shift 3 && exec "$@""#;
-    let mut command = launcher::command(Path::new("unshare"), None);
+    let mut command = kindred_launcher::command(Path::new("unshare"), None);
     command.args(["-rm", "sh", "-c", script, "sh", &mebibytes.to_string()]).args([&data, &saved, &binary().unwrap()]);
     let [gateway, peer, operations, web] = [&node.gateway, &node.peer, &node.operations, &node.web].map(String::clone);
     let listen = Listen { gateway, node: peer, operations, web, ..Listen::default() };

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use kindred_cli::launcher::free_ports;
 use kindred_client::revocations::{Feed, FeedEvent};
 use kindred_client::watch::AccountWatch;
 use kindred_client::{Client, LinkedDevice, RetryPolicy};
 use kindred_core::id::SessionId;
+use kindred_launcher::free_ports;
 use kindred_tests::http::get;
 use kindred_tests::users::{Level, validate};
 use kindred_tests::{TestUsers, ValidationResult, WAIT_TIMEOUT, run_test};

@@ -5,8 +5,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::ensure;
-use kindred_cli::launcher;
-use kindred_cli::process::server_binary;
+use kindred_process::server_binary;
 use serde_json::Value;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep};
@@ -104,7 +103,7 @@ impl<'a> Commands<'a> {
 }
 
 fn command(name: &str) -> anyhow::Result<Command> {
-    let mut command = Command::from(launcher::command(&server_binary()?, None));
+    let mut command = Command::from(kindred_launcher::command(&server_binary()?, None));
     command.args(["ctl", "backup", name, "--output", "json"]);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     Ok(command)

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use kindred_cli::output::{self, Exit, Output, thousands};
+use kindred_process::output::{self, Exit, Output, thousands};
 use tokio::time::{Instant, sleep};
 
 use self::commands::{Commands, Step};

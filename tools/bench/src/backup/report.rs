@@ -1,6 +1,6 @@
 //! Prints the measurements of `kindred bench backup`, and the sizing table that follows from them.
 
-use kindred_cli::output::{duration, fields, lines, table, thousands};
+use kindred_process::output::{duration, fields, lines, table, thousands};
 use serde_json::{Value, json};
 
 use super::{PerShard, Results, Sample};

@@ -57,7 +57,7 @@ mod targets;
 use std::path::Path;
 
 use anyhow::Context as _;
-use kindred_cli::output::{Exit, Output};
+use kindred_process::output::{Exit, Output};
 use tokio::time::Instant;
 
 pub(super) use self::plan::Args;
@@ -73,7 +73,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
         None => measure(args).await?,
     };
     match args.output.unwrap_or(if args.quick { Output::Json } else { Output::Table }) {
-        Output::Json => kindred_cli::output::json(&report.to_json())?,
+        Output::Json => kindred_process::output::json(&report.to_json())?,
         Output::Table => output::print(&report),
     }
     if let Some(page) = &args.report {

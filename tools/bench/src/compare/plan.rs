@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::ValueEnum as _;
 use clap::value_parser;
-use kindred_cli::output::{Exit, Output};
+use kindred_process::output::{Exit, Output};
 
 use super::results::System;
 use crate::harness::{ClusterArgs, server_path};
@@ -38,7 +38,7 @@ pub(crate) struct Args {
     #[arg(long, value_parser = value_parser!(u32).range(1..=100))]
     rounds: Option<u32>,
     /// Duration of each read measurement. Write measurements have a number of calls instead; see --round [default: 2].
-    #[arg(long, value_parser = kindred_cli::duration::seconds_in::<u32>(1..=600))]
+    #[arg(long, value_parser = kindred_process::duration::seconds_in::<u32>(1..=600))]
     seconds: Option<u32>,
     /// Pairings in every store before the first round [default: 45000].
     #[arg(long, value_name = "PAIRINGS", value_parser = value_parser!(u32).range(0..=10_000_000))]

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use kindred_cli::output::{duration, thousands};
 use kindred_core::env::Env;
+use kindred_process::output::{duration, thousands};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

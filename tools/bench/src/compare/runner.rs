@@ -4,8 +4,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::ensure;
-use kindred_cli::output::thousands;
 use kindred_core::env::Env;
+use kindred_process::output::thousands;
 use tokio::time::Instant;
 
 use super::plan::{IN_FLIGHT, Plan, Section};

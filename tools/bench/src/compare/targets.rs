@@ -1,7 +1,7 @@
 //! The `targets` list of the JSON output, which scripts may read: ratios, and whether each is within a fixed bound.
 //! Its names and bounds must not change. The table and the page do not show it.
 
-use kindred_cli::output::thousands;
+use kindred_process::output::thousands;
 use serde_json::{Value, json};
 
 use super::measures::Measure;

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ValueEnum as _, value_parser};
-use kindred_cli::duration::seconds_in;
-use kindred_cli::output::{Exit, Output};
+use kindred_process::duration::seconds_in;
+use kindred_process::output::{Exit, Output};
 
 use crate::harness::{ClusterArgs, server_path};
 use crate::page;

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use kindred_cli::cluster::convergence::BalanceWatch;
-use kindred_cli::cluster::{Layout, Topology};
-use kindred_cli::config::{Admission, Listen, OFF};
 use kindred_client::{KeyType, LinkedDevice};
+use kindred_config::{Admission, Listen, OFF};
 use kindred_core::env::Env;
 use kindred_core::limits::COMPANION_LIMIT_MAX;
+use kindred_launcher::cluster::convergence::BalanceWatch;
+use kindred_launcher::cluster::{Layout, Topology};
 use kindred_wire::convert::raw;
 use kindred_wire::pb::session::v1::{Level, ValidateReply, ValidateRequest};
 use prost::Message as _;

@@ -5,11 +5,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use kindred_cli::certificates::self_signed::SelfSigned;
-use kindred_cli::launcher::{self, free_ports};
-use kindred_cli::output::Exit;
-use kindred_cli::process::open_files;
+use kindred_config::certificates::self_signed::SelfSigned;
 use kindred_core::id::hex;
+use kindred_launcher::free_ports;
+use kindred_process::open_files;
+use kindred_process::output::Exit;
 use tokio::net::TcpStream;
 
 use super::args::{Args, Build};
@@ -44,7 +44,7 @@ impl Gateway {
         let cluster = &harness.cluster;
         let ports = free_ports(2)?;
         let [address, operations] = [ports[0], ports[1]].map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
-        let help = launcher::command(&build.gateway, None).args(["gateway", "--help"]).output();
+        let help = kindred_launcher::command(&build.gateway, None).args(["gateway", "--help"]).output();
         let help = String::from_utf8(help.context("run `kindred gateway --help`")?.stdout)?;
         let connection_age_max = default_duration(&help, "--max-connection-age")?;
         let nonce_key = cluster.root.join("dpop-nonce-key");
@@ -95,7 +95,8 @@ impl Gateway {
     /// How many connections the current process has closed because a node seemed to hang. Releases up to 0.3 close
     /// none, and have no such metric.
     pub(super) async fn hung_connections(&self) -> anyhow::Result<f64> {
-        let text = launcher::get_metrics(&self.operations.to_string()).await.context("read the gateway's metrics")?;
+        let text =
+            kindred_launcher::get_metrics(&self.operations.to_string()).await.context("read the gateway's metrics")?;
         let value = text.lines().find_map(|line| line.strip_prefix("kindred_gateway_hung_connections_total "));
         Ok(value.map_or(Ok(0.0), str::parse)?)
     }
@@ -130,7 +131,7 @@ impl Gateway {
 fn default_duration(help: &str, flag: &str) -> anyhow::Result<Option<Duration>> {
     let Some((_, entry)) = help.split_once(&format!("{flag} <")) else { return Ok(None) };
     let default = entry.split_once("[default: ").and_then(|(_, rest)| rest.split(']').next()).unwrap_or_default();
-    let duration = kindred_cli::duration::parse(default, Duration::from_secs(1)).map_err(anyhow::Error::msg);
+    let duration = kindred_process::duration::parse(default, Duration::from_secs(1)).map_err(anyhow::Error::msg);
     duration.map(Some).with_context(|| format!("read the default of the gateway's {flag}"))
 }
 

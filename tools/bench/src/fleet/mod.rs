@@ -73,8 +73,8 @@ mod transport;
 
 use std::collections::BTreeMap;
 
-use kindred_cli::output::{self, Exit, Output};
 use kindred_core::env::Env;
+use kindred_process::output::{self, Exit, Output};
 use tokio::task::LocalSet;
 
 pub(super) use self::args::Args;

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kindred_cli::output::{lines, table, thousands};
 use kindred_core::env::Env;
+use kindred_process::output::{lines, table, thousands};
 use serde_json::{Map, Value, json};
 
 use super::args::{Args, System};

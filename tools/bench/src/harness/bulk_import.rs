@@ -2,8 +2,8 @@
 
 use anyhow::{Context as _, ensure};
 use futures::{StreamExt as _, TryStreamExt as _};
-use kindred_cli::import::install;
 use kindred_client::{Client, Device, LinkedDevice};
+use kindred_connect::import::install;
 use kindred_core::account::set_digest;
 use kindred_core::id::{AccountId, SessionId};
 use kindred_core::limits::COMPANION_LIMIT_DEFAULT;
@@ -71,7 +71,7 @@ impl Harness<'_> {
         count: usize,
         mut bundle: impl FnMut(usize) -> anyhow::Result<AccountBundle>,
     ) -> anyhow::Result<()> {
-        let net = kindred_cli::connect::net(self.cluster.tls.as_deref(), Role::Operator.name())?;
+        let net = kindred_connect::net(self.cluster.tls.as_deref(), Role::Operator.name())?;
         let gateways = self.cluster.gateways();
         let operators = gateways.chunks(1).map(|gateway| Client::connect(net.clone(), gateway));
         let operators = operators.collect::<Result<Vec<_>, _>>()?;

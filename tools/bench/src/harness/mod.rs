@@ -20,13 +20,13 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use kindred_cli::cluster::{Cluster, Layout, Options, Topology};
-use kindred_cli::config::Admission;
-use kindred_cli::failpoints::{FailpointClients, Replicas};
-use kindred_cli::launcher::NodeProcess;
 use kindred_client::{Client, RetryPolicy};
+use kindred_config::Admission;
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::env::Env;
+use kindred_launcher::NodeProcess;
+use kindred_launcher::cluster::{Cluster, Layout, Options, Topology};
+use kindred_launcher::failpoints::{FailpointClients, Replicas};
 use kindred_wire::net::{Net, channel};
 use tokio::time::Instant;
 use tonic::transport::Channel;
@@ -58,7 +58,7 @@ pub(super) struct ClusterArgs {
     #[arg(long, value_name = "DIR")]
     pub(super) data: Option<PathBuf>,
     /// Log filter for the nodes, in RUST_LOG syntax.
-    #[arg(long, default_value = "warn,openraft=error", value_parser = kindred_cli::log_filter::flag)]
+    #[arg(long, default_value = "warn,openraft=error", value_parser = kindred_process::log_filter::flag)]
     pub(super) log: String,
     /// Worker threads per node [default: 1; compare: the best in a trial; fleet: one per core].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=64))]
@@ -86,7 +86,7 @@ impl ClusterArgs {
     }
 
     pub(super) fn binary(&self) -> anyhow::Result<PathBuf> {
-        self.server.clone().map_or_else(kindred_cli::process::server_binary, Ok)
+        self.server.clone().map_or_else(kindred_process::server_binary, Ok)
     }
 }
 

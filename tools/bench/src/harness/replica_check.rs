@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{bail, ensure};
-use kindred_cli::failpoints::Replicas;
+use kindred_launcher::failpoints::Replicas;
 
 /// Returns the entries applied per shard between two readings. Fails if a shard's replicas applied different numbers,
 /// or one moved or skipped entries by installing a snapshot. Nodes may hold different shards.
@@ -34,7 +34,7 @@ pub(crate) fn check_applied_entries(before: &Replicas, after: &Replicas) -> anyh
 
 #[cfg(test)]
 mod tests {
-    use kindred_cli::failpoints::ApplyProgress;
+    use kindred_launcher::failpoints::ApplyProgress;
 
     use super::*;
 

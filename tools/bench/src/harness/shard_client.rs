@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use bytes::{Bytes, BytesMut};
-use kindred_cli::config::{Config, Overrides};
+use kindred_config::{Config, Overrides};
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::ShardId;
 use kindred_replica::raft::codec::Compact as _;
@@ -51,7 +51,7 @@ impl ShardClient {
         let leader = harness.failpoints.leader(shard, LEADER_TIMEOUT).await?;
         let name = &nodes[(leader + 1) % nodes.len()].name;
         let config = Config::load(&nodes[leader].config(), Overrides::default())?;
-        let net = kindred_cli::connect::net(harness.cluster.tls.as_deref(), name)?;
+        let net = kindred_connect::net(harness.cluster.tls.as_deref(), name)?;
         let (queue, frames) = mpsc::channel(QUEUED_MAX);
         let mut hello = BytesMut::new();
         // Must match `Hello` in `kindred-replica`: format, cluster, node id, name.

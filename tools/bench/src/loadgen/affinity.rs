@@ -2,7 +2,7 @@
 //! generator down.
 
 use anyhow::Context as _;
-use kindred_cli::output::Exit;
+use kindred_process::output::Exit;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 /// The cluster gets one processor however large the machine is, because the generator has one thread. On drop, the

@@ -12,7 +12,7 @@ pub(crate) struct ProbeThread {
 impl ProbeThread {
     pub(crate) fn spawn<F: Future>(work: impl FnOnce() -> F + Send + 'static) -> anyhow::Result<Self> {
         let (stop, stopped) = oneshot::channel();
-        let runtime = kindred_cli::process::runtime(1)?;
+        let runtime = kindred_process::runtime(1)?;
         let thread = std::thread::Builder::new().spawn(move || {
             LocalSet::new().block_on(&runtime, async {
                 tokio::select! {

@@ -12,9 +12,9 @@ mod users;
 
 use std::time::Duration;
 
-use kindred_cli::config::Admission;
-use kindred_cli::output::Output;
+use kindred_config::Admission;
 use kindred_core::env::Env;
+use kindred_process::output::Output;
 use tokio::time::{Instant, sleep};
 
 use self::probe::Probe;
@@ -49,13 +49,13 @@ pub(super) struct Args {
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=100))]
     factor: u32,
     /// Duration of the storm.
-    #[arg(long, default_value_t = 180, value_parser = kindred_cli::duration::seconds_in::<u32>(1..=600))]
+    #[arg(long, default_value_t = 180, value_parser = kindred_process::duration::seconds_in::<u32>(1..=600))]
     seconds: u32,
     /// Duration of each other phase, and the time allowed for recovery.
-    #[arg(long, default_value_t = 30, value_parser = kindred_cli::duration::seconds_in::<u32>(1..=120))]
+    #[arg(long, default_value_t = 30, value_parser = kindred_process::duration::seconds_in::<u32>(1..=120))]
     phase: u32,
     /// How long a refused client retries, without backoff, before it gives up.
-    #[arg(long, default_value_t = 5, value_parser = kindred_cli::duration::seconds_in::<u32>(0..=30))]
+    #[arg(long, default_value_t = 5, value_parser = kindred_process::duration::seconds_in::<u32>(0..=30))]
     retry_for: u32,
     #[command(flatten)]
     local: ClusterArgs,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use kindred_cli::output::{self, Output, table};
+use kindred_process::output::{self, Output, table};
 use serde::Serialize;
 use serde_json::json;
 

@@ -22,8 +22,8 @@ mod targets;
 
 use std::path::PathBuf;
 
-use kindred_cli::output::{Exit, Output, duration};
 use kindred_core::env::Env;
+use kindred_process::output::{Exit, Output, duration};
 use tokio::time::Instant;
 
 use self::report::Report;
@@ -59,7 +59,7 @@ pub(super) struct Args {
     #[arg(long, default_value_t = 6_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     links: u32,
     /// Duration of each measurement of validations and of idle nodes. A flush or a checksum dominates a short one.
-    #[arg(long, default_value_t = 15, value_parser = kindred_cli::duration::seconds_in::<u32>(1..=3600))]
+    #[arg(long, default_value_t = 15, value_parser = kindred_process::duration::seconds_in::<u32>(1..=3600))]
     seconds: u32,
     /// Number of calls to keep in flight in the whole cluster.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=1024))]
@@ -155,7 +155,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
         None => measure(args).await?,
     };
     match args.output {
-        Output::Json => kindred_cli::output::json(&report.to_json())?,
+        Output::Json => kindred_process::output::json(&report.to_json())?,
         Output::Table => output::print(&report),
     }
     args.write_files(&report)?;

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::Context as _;
-use kindred_cli::output::{fields, lines, table, thousands};
+use kindred_process::output::{fields, lines, table, thousands};
 
 use super::capacity::{self, Capacity};
 use super::report::{Report, Stage, largest, mean, total};

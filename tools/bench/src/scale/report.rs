@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use kindred_cli::cluster::convergence::Spread;
-use kindred_cli::output::thousands;
 use kindred_core::env::Env;
+use kindred_launcher::cluster::convergence::Spread;
+use kindred_process::output::thousands;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

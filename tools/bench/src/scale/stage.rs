@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use anyhow::ensure;
-use kindred_cli::cluster::convergence::{BalanceWatch, Spread};
-use kindred_cli::output::thousands;
 use kindred_core::env::Env;
+use kindred_launcher::cluster::convergence::{BalanceWatch, Spread};
+use kindred_process::output::thousands;
 use kindred_wire::pb::session::v1::Level;
 use tokio::time::{Instant, sleep};
 

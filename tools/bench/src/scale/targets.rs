@@ -1,7 +1,7 @@
 //! Ratios of costs between stages. They are the `targets` list of the JSON output, which scripts may read, so each
 //! keeps its fixed bound and verdict. The table and the page show only the ratio.
 
-use kindred_cli::output::thousands;
+use kindred_process::output::thousands;
 use serde::Serialize;
 
 use super::report::{Report, Stage, largest};

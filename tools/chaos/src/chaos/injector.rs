@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use kindred_check::Note;
-use kindred_cli::cluster::Cluster;
-use kindred_cli::failpoints::FailpointClients;
 use kindred_core::id::ShardId;
+use kindred_launcher::cluster::Cluster;
+use kindred_launcher::failpoints::FailpointClients;
 use kindred_recorder::driver::TestAccount;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;

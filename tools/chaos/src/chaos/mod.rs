@@ -29,8 +29,8 @@ use std::time::Duration;
 
 use kindred_check::Note;
 use kindred_check::checkers::session_set::staleness::AGES_ARE_BOUNDS;
-use kindred_cli::cluster::Topology;
-use kindred_cli::failpoints::FailpointClients;
+use kindred_launcher::cluster::Topology;
+use kindred_launcher::failpoints::FailpointClients;
 use kindred_recorder::driver::Timing;
 
 use self::injector::Injector;
@@ -108,7 +108,7 @@ enum Mode {
 }
 
 pub fn main() -> std::process::ExitCode {
-    kindred_cli::process::run_tool(run(kindred_cli::output::parse_args()))
+    kindred_process::run_tool(run(kindred_process::output::parse_args()))
 }
 
 async fn run(args: Args) -> anyhow::Result<()> {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kindred_check::{Body, Event, Level, Operation, Outcome as CallOutcome, Verdict};
-use kindred_cli::output::{fields, table};
+use kindred_process::output::{fields, table};
 use serde::Serialize;
 
 use super::injector::Tally;

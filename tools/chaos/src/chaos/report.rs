@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kindred_check::Violation;
-use kindred_cli::cluster::Cluster;
+use kindred_launcher::cluster::Cluster;
 use serde::Serialize;
 
 use super::world::World;

@@ -4,9 +4,9 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use kindred_cli::failpoints::ArmedFailpoint;
 use kindred_core::id::ShardId;
 use kindred_core::model::Receipt;
+use kindred_launcher::failpoints::ArmedFailpoint;
 use tokio::time::Instant;
 
 use super::devices::Phone;

@@ -19,9 +19,9 @@ mod validators;
 use std::path::Path;
 use std::time::Duration;
 
-use kindred_cli::cluster::{Cluster, Topology};
-use kindred_cli::failpoints::FailpointClients;
-use kindred_cli::output::Output;
+use kindred_launcher::cluster::{Cluster, Topology};
+use kindred_launcher::failpoints::FailpointClients;
+use kindred_process::output::Output;
 use kindred_recorder::driver::Timing;
 
 use self::harness::{DemoHarness, TIMING};
@@ -44,7 +44,7 @@ pub struct Args {
 }
 
 pub fn main() -> std::process::ExitCode {
-    kindred_cli::process::run_tool(run(kindred_cli::output::parse_args()))
+    kindred_process::run_tool(run(kindred_process::output::parse_args()))
 }
 
 async fn run(args: Args) -> anyhow::Result<()> {

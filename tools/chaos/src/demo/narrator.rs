@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use kindred_check::{Note, Recorder};
-use kindred_cli::output::Output;
+use kindred_process::output::Output;
 use serde::Serialize;
 use tokio::time::Instant;
 

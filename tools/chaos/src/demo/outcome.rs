@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use kindred_check::{Body, Event, Outcome as CallOutcome, Report, Verdict, Violation};
-use kindred_cli::cluster::REGIONS;
-use kindred_cli::output::fields;
+use kindred_launcher::cluster::REGIONS;
+use kindred_process::output::fields;
 use serde::Serialize;
 
 use super::narrator::{Step, format_ms};

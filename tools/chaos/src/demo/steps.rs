@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use kindred_check::Level;
-use kindred_cli::cluster::Cluster;
-use kindred_cli::failpoints::FailpointClients;
 use kindred_core::id::{ShardId, hex};
 use kindred_core::model::Receipt;
+use kindred_launcher::cluster::Cluster;
+use kindred_launcher::failpoints::FailpointClients;
 use kindred_node::failpoints::pb::ShardStatus;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
 use kindred_wire::pb::session::v1::why_signed_out_reply::Answer as WhyAnswer;
@@ -87,7 +87,7 @@ impl Demo<'_> {
         harness.unlink(alice, &tablet).await?;
         match harness.why_signed_out(&tablet, 1).await?.answer {
             Some(WhyAnswer::Ended(tombstone)) => {
-                self.narrator.say(&kindred_cli::records::describe_tombstone(&tombstone));
+                self.narrator.say(&kindred_reports::records::describe_tombstone(&tombstone));
                 self.narrator.say(&format!("command {}, log index {}", hex(&tombstone.command), tombstone.log_index));
             }
             Some(WhyAnswer::Active(_) | WhyAnswer::Suspended(_)) | None => {

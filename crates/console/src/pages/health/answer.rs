@@ -1,14 +1,14 @@
 //! The top of the health page and of the report: the answer, success over time, and who is affected.
 
-use kindred_cli::health::answer::{Answer, Verdict, span, standing};
-use kindred_cli::health::breakdown::anomalies;
-use kindred_cli::health::series::Series;
-use kindred_cli::health::success::{JourneyRow, journeys};
-use kindred_cli::health::timeline::{events, period};
-use kindred_cli::health::{capitalized, count, dimension, percent};
 use kindred_health::faults::Fault;
 use kindred_health::snapshot::Snapshot;
 use kindred_health::steps::Journey;
+use kindred_reports::health::answer::{Answer, Verdict, span, standing};
+use kindred_reports::health::breakdown::anomalies;
+use kindred_reports::health::series::Series;
+use kindred_reports::health::success::{JourneyRow, journeys};
+use kindred_reports::health::timeline::{events, period};
+use kindred_reports::health::{capitalized, count, dimension, percent};
 
 use crate::query::Query;
 use crate::view::Tone;

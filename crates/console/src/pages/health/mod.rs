@@ -7,14 +7,14 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use http::{StatusCode, Uri};
-use kindred_cli::health::answer::{Answer, Scope};
-use kindred_cli::health::breakdown::{GroupRow, breakdown, leading_dimension};
-use kindred_cli::health::{capitalized, dimension};
 use kindred_health::limits::{
     HISTORY_KEPT_SECONDS, SHORT_INTERVAL_SECONDS, WINDOW_SECONDS_DEFAULT, WINDOW_SECONDS_MAX,
 };
 use kindred_health::snapshot::Snapshot;
 use kindred_health::steps::labels::{APPROVER_APP_VERSION, APPROVER_PLATFORM, POLICY_VERSION};
+use kindred_reports::health::answer::{Answer, Scope};
+use kindred_reports::health::breakdown::{GroupRow, breakdown, leading_dimension};
+use kindred_reports::health::{capitalized, dimension};
 
 use super::{incidents, refuse, timeline};
 use crate::limits::DIMENSIONS_MAX;

@@ -1,11 +1,11 @@
 //! Success by step, and by group of users.
 
-use kindred_cli::health::breakdown::{GroupRow, anomalies};
-use kindred_cli::health::dimension::Filter;
-use kindred_cli::health::{percent, success};
 use kindred_health::latency::quantile_ms;
 use kindred_health::snapshot::Snapshot;
 use kindred_health::steps::{GatewayRefusal, Loss, Step, StepCount};
+use kindred_reports::health::breakdown::{GroupRow, anomalies};
+use kindred_reports::health::dimension::Filter;
+use kindred_reports::health::{percent, success};
 use kindred_wire::reason::Reason;
 
 use crate::limits::REASONS_MAX;

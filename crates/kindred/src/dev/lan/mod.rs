@@ -1,23 +1,21 @@
 //! `kindred dev --lan`: a second listener of the public gateway, for a real phone. It uses HTTPS, because browsers
 //! offer WebCrypto and the camera only to secure pages. Nothing else of the cluster leaves loopback.
 
-pub(super) mod address;
-
 use std::io::IsTerminal as _;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use anyhow::Context as _;
-use kindred_cli::certificates::self_signed::SelfSigned;
-use kindred_cli::output::{Exit, fields};
+use kindred_config::certificates::self_signed::SelfSigned;
 use kindred_core::env::Env;
+use kindred_device_cli::companion::qr;
 use kindred_gateway::TlsFiles;
+use kindred_process::interfaces::{self, Host, InterfaceAddress};
+use kindred_process::output::{Exit, fields};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
-use self::address::{Host, InterfaceAddress};
 use super::ports::PortArgs;
-use crate::companion::qr;
 
 const DEFAULT_PORT: u16 = 7443;
 /// Holds the certificate and the address, inside the cluster's directory.
@@ -32,7 +30,7 @@ pub(super) struct LanArgs {
     ///
     /// Anyone on that network can then register or take over any account. ADDRESS is an IP address of this machine, by
     /// default its private IPv4 address. The certificate is self-signed, and --data keeps it.
-    #[arg(long, value_name = "ADDRESS", value_parser = address::parse)]
+    #[arg(long, value_name = "ADDRESS", value_parser = interfaces::parse)]
     lan: Option<Option<IpAddr>>,
     /// Port for --lan; 0 picks a free one [default: 7443 if it is free].
     #[arg(long, value_name = "PORT", requires = "lan")]
@@ -43,7 +41,8 @@ impl LanArgs {
     /// Chooses the address and binds the port, so that a mistake is reported before any node starts.
     pub(super) async fn listen(&self, ports: &PortArgs, data: Option<&Path>) -> anyhow::Result<Option<LanListener>> {
         let Some(named) = self.lan else { return Ok(None) };
-        let stored = data.and_then(|data| kindred_cli::text_file::read(&data.join(DIRECTORY).join(ADDRESS_FILE)).ok());
+        let stored =
+            data.and_then(|data| kindred_process::text_file::read(&data.join(DIRECTORY).join(ADDRESS_FILE)).ok());
         let stored = stored.and_then(|text| text.trim().parse::<SocketAddr>().ok());
         let host = Host::inspect().context("--lan: cannot list the network interfaces")?;
         let address = match named {

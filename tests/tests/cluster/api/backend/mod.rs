@@ -7,9 +7,9 @@ mod strangers;
 mod tls;
 mod webhooks;
 
-use kindred_cli::launcher::free_ports;
 use kindred_client::{Client, LinkedDevice};
 use kindred_core::id::SessionId;
+use kindred_launcher::free_ports;
 use kindred_tests::{Cluster, Options, TestUsers};
 use serde_json::Value;
 

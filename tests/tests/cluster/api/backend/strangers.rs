@@ -1,8 +1,8 @@
 //! Connections without a key.
 
 use kindred_backend::limits::CONNECTIONS_MAX;
-use kindred_cli::process::open_files;
 use kindred_core::id::hex;
+use kindred_process::open_files;
 use kindred_tests::run_test;
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

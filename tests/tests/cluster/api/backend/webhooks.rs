@@ -1,6 +1,6 @@
 //! Delivery, replay and gaps.
 
-use kindred_cli::launcher::free_ports;
+use kindred_launcher::free_ports;
 use kindred_tests::run_test;
 use serde_json::{Value, json};
 

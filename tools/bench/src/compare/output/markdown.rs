@@ -1,6 +1,6 @@
 //! The Markdown page of `--report`.
 
-use kindred_cli::output::thousands;
+use kindred_process::output::thousands;
 
 use super::{remarks, summary};
 use crate::compare::measures::Figure;

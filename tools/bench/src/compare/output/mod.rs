@@ -7,7 +7,7 @@ mod summary;
 use std::path::Path;
 
 use anyhow::Context as _;
-use kindred_cli::output::{fields, lines, table};
+use kindred_process::output::{fields, lines, table};
 
 use super::report::Report;
 use crate::harness::print_status;

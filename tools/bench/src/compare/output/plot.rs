@@ -97,7 +97,7 @@ fn draw_curve(area: &Area<'_>, report: &Report) -> anyhow::Result<()> {
         .x_label_area_size(42)
         .y_label_area_size(BAR_LEFT - 14)
         .build_cartesian_2d(0.0..pairings_max * 1.02, 0.0..us_max * 1.15)?;
-    let whole = |value: &f64| kindred_cli::output::thousands(value.round() as u64);
+    let whole = |value: &f64| kindred_process::output::thousands(value.round() as u64);
     chart
         .configure_mesh()
         .disable_x_mesh()

@@ -1,6 +1,6 @@
 //! The table that both the terminal and the page show: each system's figures, and Kindred's ratio to other builds.
 
-use kindred_cli::output::thousands;
+use kindred_process::output::thousands;
 
 use crate::compare::measures::{Figure, Measure};
 use crate::compare::report::Report;

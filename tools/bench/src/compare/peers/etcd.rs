@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
-use kindred_cli::launcher::free_ports;
+use kindred_launcher::free_ports;
 use kindred_wire::net::{Net, Tcp};
 use tonic::transport::Channel;
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use kindred_cli::launcher::free_ports;
+use kindred_launcher::free_ports;
 use tokio_postgres::{Client, NoTls, Statement};
 
 use super::process::{self, Server, User, as_user, poll_until, run};

@@ -5,7 +5,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use kindred_cli::output::Exit;
+use kindred_process::output::Exit;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::Instant;
 
@@ -183,7 +183,7 @@ mod tests {
     #[test]
     fn missing_program_is_one_line_usage_error() {
         let error = missing_programs_error(&[("etcd", "etcd-server"), ("redis-server", "redis-server")]);
-        assert_eq!(error.downcast_ref::<Exit>().unwrap().code, kindred_cli::output::exit::USAGE);
+        assert_eq!(error.downcast_ref::<Exit>().unwrap().code, kindred_process::output::exit::USAGE);
         let text = error.to_string();
         assert!(text.contains("apt-get install etcd-server redis-server") && text.lines().count() == 1, "{text}");
     }

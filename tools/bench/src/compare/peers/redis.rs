@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use kindred_cli::launcher::free_ports;
+use kindred_launcher::free_ports;
 use redis::aio::MultiplexedConnection;
 
 use super::process::{Server, poll_until};

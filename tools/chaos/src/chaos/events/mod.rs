@@ -14,11 +14,11 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use kindred_cli::cluster::{Cluster, Topology};
-use kindred_cli::launcher::free_ports;
-use kindred_cli::output::fields;
 use kindred_client::Client;
 use kindred_core::id::{SessionId, hex};
+use kindred_launcher::cluster::{Cluster, Topology};
+use kindred_launcher::free_ports;
+use kindred_process::output::fields;
 use kindred_recorder::driver::{Route, Timing};
 use kindred_wire::caller::Role;
 use serde::Serialize;
@@ -52,7 +52,7 @@ pub(super) struct Args {
     links: u32,
     /// How long the webhook endpoint refuses connections.
     #[arg(long, value_name = "DURATION", default_value = "1m",
-          value_parser = kindred_cli::duration::seconds_in::<u64>(1..=3600))]
+          value_parser = kindred_process::duration::seconds_in::<u64>(1..=3600))]
     outage: u64,
     /// Seed for the choice of nodes to kill. Timing is not reproducible.
     #[arg(long, default_value_t = 1)]
@@ -96,7 +96,7 @@ async fn run_faults(args: &Args, run: &Run<'_>, outcome: &mut Outcome) -> anyhow
     eprintln!("starting three nodes in three regions");
     let (mut cluster, failpoints, harness) = run.start(Topology::Loopback, None, Timing::DEFAULT).await?;
     let world = World::new(harness)?;
-    let net = kindred_cli::connect::net(cluster.tls.as_deref(), Role::Operator.name())?;
+    let net = kindred_connect::net(cluster.tls.as_deref(), Role::Operator.name())?;
     let nodes = cluster.gateways().into_iter().map(|node| Client::connect(net.clone(), &[node]));
     let nodes: Vec<_> = nodes.collect::<Result<_, _>>()?;
     let address = format!("127.0.0.1:{}", free_ports(1)?[0]);
@@ -161,7 +161,7 @@ async fn configure_endpoint(cluster: &mut Cluster, address: &str, world: &World)
     let secret = format!("whsec_{}", hex(&world.env.random::<24>()));
     for node in &mut cluster.nodes {
         let path = node.dir.join("webhook-secret");
-        kindred_cli::keys::write_secret(&path, &secret)?;
+        kindred_process::files::write_secret(&path, &secret)?;
         let path = serde_json::json!(path);
         let mut config = std::fs::OpenOptions::new().append(true).open(node.config())?;
         write!(config, "\n[webhooks.chaos]\nurl = \"http://{address}/\"\nsecret = {path}\n")?;

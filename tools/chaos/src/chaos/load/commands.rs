@@ -1,8 +1,7 @@
 //! The commands on standard input, one per line, and their acknowledgements on standard output.
 
 use anyhow::bail;
-use kindred_cli::output;
-use kindred_cli::process::interrupted;
+use kindred_process::{interrupted, output};
 use tokio::sync::mpsc;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

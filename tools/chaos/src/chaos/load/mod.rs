@@ -15,8 +15,8 @@ mod round;
 
 use std::path::PathBuf;
 
-use kindred_cli::connect::ClusterArgs;
-use kindred_cli::output::{self, Exit};
+use kindred_connect::ClusterArgs;
+use kindred_process::output::{self, Exit};
 
 use self::commands::{Command, Commands};
 use self::disaster::Checkpoint;

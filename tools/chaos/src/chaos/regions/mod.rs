@@ -16,8 +16,8 @@ mod workload;
 
 use std::time::Duration;
 
-use kindred_cli::cluster::Topology;
-use kindred_cli::output::{Exit, exit};
+use kindred_launcher::cluster::Topology;
+use kindred_process::output::{Exit, exit};
 use kindred_recorder::driver::Timing;
 
 use self::netns::Namespaces;
@@ -41,7 +41,7 @@ pub(super) struct Args {
     losses: u32,
     /// One-way delays between regions 1 and 2, 2 and 3, and 3 and 1. A bare number is in milliseconds.
     #[arg(long, value_delimiter = ',', default_values_t = [40, 120, 80],
-          value_parser = kindred_cli::duration::millis_in(0..=500))]
+          value_parser = kindred_process::duration::millis_in(0..=500))]
     delays: Vec<u64>,
     #[command(flatten)]
     run: RunArgs,

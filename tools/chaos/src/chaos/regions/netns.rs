@@ -17,8 +17,8 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use kindred_cli::cluster::{NodeNetwork, REGIONS};
-use kindred_cli::output::{Exit, exit};
+use kindred_launcher::cluster::{NodeNetwork, REGIONS};
+use kindred_process::output::{Exit, exit};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::wan::{Wan, WanPath};

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use kindred_check::Note;
-use kindred_cli::cluster::{Cluster, REGIONS};
-use kindred_cli::failpoints::FailpointClients;
+use kindred_launcher::cluster::{Cluster, REGIONS};
+use kindred_launcher::failpoints::FailpointClients;
 use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout};
 

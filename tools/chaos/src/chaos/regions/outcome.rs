@@ -1,7 +1,7 @@
 //! The result of `chaos regions`: each outage's delays, the validation results and the checkers' findings.
 
 use kindred_check::Event;
-use kindred_cli::output::{fields, table};
+use kindred_process::output::{fields, table};
 use serde::Serialize;
 
 use super::outage::Outage;

@@ -62,7 +62,7 @@ impl Wan {
             relays.push(relay);
         }
         let (shutdown, stopped) = oneshot::channel::<()>();
-        let runtime = kindred_cli::process::runtime(1)?;
+        let runtime = kindred_process::runtime(1)?;
         let forward = move || {
             runtime.block_on(async {
                 let forwarding = forwarding.into_iter().map(|(relay, inlet, outlet)| relay.forward(inlet, outlet));

@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use futures::StreamExt as _;
-use kindred_cli::cluster::convergence::BalanceWatch;
-use kindred_cli::cluster::{Cluster, Layout, Topology};
-use kindred_cli::connect::RpcContext as _;
-use kindred_cli::failpoints::FailpointClients;
-use kindred_cli::output::duration;
+use kindred_connect::RpcContext as _;
+use kindred_launcher::cluster::convergence::BalanceWatch;
+use kindred_launcher::cluster::{Cluster, Layout, Topology};
+use kindred_launcher::failpoints::FailpointClients;
+use kindred_process::output::duration;
 use kindred_recorder::driver::Timing;
 use kindred_wire::pb::admin::v1::NodeState;
 use tokio::time::{sleep, timeout};
@@ -59,7 +59,7 @@ pub(super) struct Args {
           value_parser = clap::value_parser!(u32).range(1..=500))]
     rate: u32,
     /// How long the load continues on each balanced cluster.
-    #[arg(long, default_value_t = 5, value_parser = kindred_cli::duration::seconds_in::<u32>(1..=3600))]
+    #[arg(long, default_value_t = 5, value_parser = kindred_process::duration::seconds_in::<u32>(1..=3600))]
     hold: u32,
     /// Seed for the clients' choices. Timing is not reproducible.
     #[arg(long, default_value_t = 1)]

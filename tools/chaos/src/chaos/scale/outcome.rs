@@ -1,8 +1,8 @@
 //! The result of a scaling run.
 
 use kindred_check::Event;
-use kindred_cli::cluster::convergence::Convergence;
-use kindred_cli::output::{duration, fields, lines, table, thousands};
+use kindred_launcher::cluster::convergence::Convergence;
+use kindred_process::output::{duration, fields, lines, table, thousands};
 use serde::Serialize;
 
 use super::validators::Tally;

@@ -4,9 +4,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 
 use anyhow::{Context as _, ensure};
-use kindred_cli::cluster::Cluster;
-use kindred_cli::launcher;
-use kindred_cli::output::exit;
+use kindred_launcher::cluster::Cluster;
+use kindred_process::output::exit;
 use serde_json::Value;
 use tokio::process::Command;
 
@@ -28,7 +27,7 @@ impl Cli {
     /// A command that tries the given nodes in turn.
     pub(super) fn command(&self, nodes: &[usize], args: &[&str]) -> Command {
         let addresses: Vec<_> = nodes.iter().map(|node| self.addresses[*node].as_str()).collect();
-        let mut command = Command::from(launcher::command(&self.binary, None));
+        let mut command = Command::from(kindred_launcher::command(&self.binary, None));
         command.args(args).args(["--output", "json", "--address", &addresses.join(",")]);
         match &self.tls {
             Some(dir) => command.arg("--tls").arg(dir),

@@ -1,7 +1,7 @@
 //! Reads the counters that show whether an upgrade damaged a replica.
 
 use anyhow::Context as _;
-use kindred_cli::launcher::{NodeProcess, get_metrics};
+use kindred_launcher::{NodeProcess, get_metrics};
 use serde::Serialize;
 
 /// Counters since a process started, or their sum over processes.

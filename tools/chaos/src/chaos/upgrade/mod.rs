@@ -14,9 +14,9 @@ mod rollout;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kindred_cli::cluster::Topology;
-use kindred_cli::output::Exit;
-use kindred_cli::process::server_binary;
+use kindred_launcher::cluster::Topology;
+use kindred_process::output::Exit;
+use kindred_process::server_binary;
 use kindred_recorder::driver::Timing;
 
 use self::cli::Cli;

@@ -5,10 +5,10 @@ use std::process::{Output, Stdio};
 
 use anyhow::{Context as _, ensure};
 use kindred_check::{Answer, Level, Operation, SetMember, Tombstone};
-use kindred_cli::cluster::REGIONS;
-use kindred_cli::output::exit;
 use kindred_client::{Qr, request_id};
 use kindred_core::id::{AccountId, SessionId, unhex};
+use kindred_launcher::cluster::REGIONS;
+use kindred_process::output::exit;
 use kindred_recorder::driver::KnownSession;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, BufReader};

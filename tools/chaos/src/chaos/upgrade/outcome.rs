@@ -1,7 +1,7 @@
 //! The result of an upgrade run.
 
 use kindred_check::Event;
-use kindred_cli::output::{fields, table};
+use kindred_process::output::{fields, table};
 use serde::Serialize;
 
 use super::metrics::Counters;

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use kindred_cli::launcher::{NodeProcess, Signal};
-use kindred_cli::output::exit;
 use kindred_core::cluster::version::ClusterVersion;
+use kindred_launcher::{NodeProcess, Signal};
+use kindred_process::output::exit;
 use tokio::time::{Instant, sleep};
 
 use super::cli::Cli;

@@ -12,9 +12,8 @@ mod users;
 use std::cell::Cell;
 use std::time::Duration;
 
-use kindred_cli::connect;
-use kindred_cli::output::Output;
 use kindred_client::Client;
+use kindred_process::output::Output;
 use kindred_recorder::driver::Timing;
 use kindred_wire::caller::Role;
 
@@ -53,9 +52,9 @@ pub(super) async fn run(args: &RunArgs) -> anyhow::Result<()> {
 
 async fn run_steps(run: &Run<'_>, narrator: &mut Narrator, figures: &mut Figures) -> anyhow::Result<()> {
     let (mut cluster, _, harness) = super::start_cluster(run, narrator, &[], TIMING).await?;
-    let net = connect::net(cluster.tls.as_deref(), Role::Operator.name())?;
+    let net = kindred_connect::net(cluster.tls.as_deref(), Role::Operator.name())?;
     let operator = Client::connect(net, &cluster.gateways())?;
-    let gateway = connect::net(cluster.tls.as_deref(), Role::Gateway.name())?;
+    let gateway = kindred_connect::net(cluster.tls.as_deref(), Role::Gateway.name())?;
     let traffic = Traffic::new(&harness);
     // A ticket belongs to the region of the node that opens it. If the users failed over during a symptom, their first
     // region would get no healthy attempts, and so would never show that the symptom has ended.

@@ -4,9 +4,9 @@ use std::fmt;
 use std::path::Path;
 
 use kindred_check::{Report, Violation};
-use kindred_cli::output::fields;
 use kindred_health::diagnosis::Diagnosis;
 use kindred_health::snapshot::{Anomaly, Cohort, Segment};
+use kindred_process::output::fields;
 use serde::Serialize;
 
 use crate::demo::narrator::{Step, format_ms};

@@ -1,0 +1,120 @@
+//! The settings with which a local cluster serves an app's backend.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use kindred_config::{Config, OFF};
+use kindred_process::files::write_secret;
+use kindred_process::text_file;
+use serde_json::json;
+
+use super::StoredLayout;
+
+/// The name of the cluster's only backend, and of its only webhook endpoint.
+const NAME: &str = "dev";
+const KEYS_FILE: &str = "backend-keys";
+const SECRET_FILE: &str = "webhook-secret";
+
+/// The API is served in plaintext, on the `backend` addresses of the topology.
+pub struct BackendOptions {
+    pub key: String,
+    /// Overrides the setting `backend.changes_per_minute`.
+    pub changes_per_minute: Option<u32>,
+    pub webhook: Option<WebhookOptions>,
+}
+
+pub struct WebhookOptions {
+    pub url: String,
+    pub secret: String,
+}
+
+impl BackendOptions {
+    /// The key that an earlier start left in a cluster's root directory.
+    pub fn stored_key(root: &Path) -> Option<String> {
+        last_word(&root.join(KEYS_FILE))
+    }
+
+    /// Like [`Self::stored_key`], for the webhook's secret.
+    pub fn stored_secret(root: &Path) -> Option<String> {
+        last_word(&root.join(SECRET_FILE))
+    }
+
+    /// Writes the files of secrets, and returns the sections that name them.
+    pub(super) fn write(
+        &self,
+        root: &Path,
+    ) -> anyhow::Result<(kindred_config::Backend, BTreeMap<String, kindred_config::Webhook>)> {
+        let defaults = kindred_config::Backend::default();
+        let changes_per_minute = self.changes_per_minute.unwrap_or(defaults.changes_per_minute);
+        let backend = kindred_config::Backend {
+            keys: Some(replace(root.join(KEYS_FILE), &format!("{NAME} {}", self.key))?),
+            plaintext: true,
+            changes_per_minute,
+            changes_per_day: defaults.changes_per_day.max(changes_per_minute),
+            ..defaults
+        };
+        let mut webhooks = BTreeMap::new();
+        if let Some(WebhookOptions { url, secret }) = &self.webhook {
+            let secret = replace(root.join(SECRET_FILE), secret)?;
+            webhooks.insert(
+                NAME.to_owned(),
+                kindred_config::Webhook { url: url.clone(), secret, ca: None, types: Vec::new() },
+            );
+        }
+        Ok((backend, webhooks))
+    }
+}
+
+fn last_word(path: &Path) -> Option<String> {
+    text_file::read(path).ok()?.split_whitespace().last().map(str::to_owned)
+}
+
+fn replace(path: PathBuf, line: &str) -> anyhow::Result<PathBuf> {
+    // If the old file cannot be removed, creating the new one reports it.
+    let _ = std::fs::remove_file(&path);
+    write_secret(&path, &format!("{line}\n")).map(|()| path)
+}
+
+/// The TOML of the sections that [`BackendOptions::write`] returned.
+pub(super) fn sections(config: &Config) -> String {
+    let quote = |path: &Path| json!(path.to_string_lossy());
+    let kindred_config::Backend { keys: Some(keys), plaintext, changes_per_minute, changes_per_day, .. } =
+        &config.backend
+    else {
+        return String::new();
+    };
+    let mut text = format!(
+        "\n[backend]\nkeys = {}\nplaintext = {plaintext}\nchanges_per_minute = {changes_per_minute}\n\
+         changes_per_day = {changes_per_day}\n",
+        quote(keys)
+    );
+    for (name, webhook) in &config.webhooks {
+        text += &format!("\n[webhooks.{name}]\nurl = {}\nsecret = {}\n", json!(webhook.url), quote(&webhook.secret));
+    }
+    text
+}
+
+/// Whether the nodes' files in `root` have the format of a release without the backend API.
+pub(super) fn is_from_earlier_release(root: &Path) -> anyhow::Result<bool> {
+    Ok(StoredLayout::read(root)?.is_some_and(|stored| stored.addresses.iter().all(|listen| listen.backend == OFF)))
+}
+
+/// Removes the settings that earlier releases lack from `config`, and returns them as environment variables. Such a
+/// release can then still read the file, as it must for a rollback.
+pub(super) fn take_variables(config: &mut Config) -> Vec<(String, String)> {
+    let backend = std::mem::take(&mut config.backend);
+    let settings = [
+        ("LISTEN__BACKEND", std::mem::replace(&mut config.listen.backend, OFF.to_owned())),
+        ("BACKEND__KEYS", backend.keys.unwrap_or_default().display().to_string()),
+        ("BACKEND__PLAINTEXT", backend.plaintext.to_string()),
+        ("BACKEND__CHANGES_PER_MINUTE", backend.changes_per_minute.to_string()),
+        ("BACKEND__CHANGES_PER_DAY", backend.changes_per_day.to_string()),
+        ("ACCOUNTS__REUSE_DELETED_IDS", std::mem::take(&mut config.accounts).reuse_deleted_ids.to_string()),
+    ];
+    let mut variables = Vec::from(settings.map(|(key, value)| (format!("KINDRED_{key}"), value)));
+    for (name, webhook) in std::mem::take(&mut config.webhooks) {
+        variables.push((format!("KINDRED_WEBHOOKS__{name}__URL"), webhook.url));
+        variables.push((format!("KINDRED_WEBHOOKS__{name}__SECRET"), webhook.secret.display().to_string()));
+    }
+    variables
+}

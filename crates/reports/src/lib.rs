@@ -1,0 +1,8 @@
+//! What operators are told about the cluster, as types that `kindred ctl`, the console and `kindred setup` share.
+//!
+//! Reports are built from the nodes' replies. Start with [`topology::status::Report`].
+
+pub mod health;
+pub mod records;
+pub mod timeline;
+pub mod topology;

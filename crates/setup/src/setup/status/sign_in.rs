@@ -1,0 +1,88 @@
+//! The checks of whether users can sign in. The probe alone cannot tell, because it uses no login.
+
+use anyhow::{Context as _, anyhow, ensure};
+use kindred_gateway::metrics::JWKS_VALID;
+use kindred_health::faults::{Fault, FaultState, Severity};
+use kindred_health::steps::Step;
+use kindred_probe::{http_client, read_body};
+use serde::Deserialize as _;
+use serde_json::Value;
+
+use super::{Check, Checker, Failure, REQUEST_TIMEOUT};
+use crate::deployment::layout::Layout;
+use crate::deployment::{Port, program};
+use crate::setup::install::Service;
+
+/// Asks the gateway, because its user, sandbox and CAs differ from those with which setup has read the keys.
+pub(super) async fn login_keys(checker: &Checker<'_>, http: &reqwest::Client) -> anyhow::Result<String> {
+    let Checker { layout, deployment } = checker;
+    let url = format!("http://{}/metrics", deployment.machine.local(Port::GatewayMetrics));
+    let response = http.get(url).timeout(REQUEST_TIMEOUT).send().await.ok().context("the gateway is not running")?;
+    let metrics = response.text().await?;
+    let valid_s = metrics.lines().find_map(|line| line.strip_prefix(JWKS_VALID)?.trim().parse::<f64>().ok());
+    ensure!(
+        valid_s.is_some_and(|valid_s| valid_s > 0.0),
+        "nobody can sign in, because the gateway cannot load the keys of {}; `{}` says why",
+        deployment.shared.issuer,
+        Service::Gateway.log_command(layout, deployment)
+    );
+    Ok(format!("the gateway has the keys of {}", deployment.shared.issuer))
+}
+
+/// A wrong issuer or audience shows only in what happens to real users. `report` is that of `kindred ctl status`.
+pub(super) fn refused_logins(report: &Value) -> Option<Check> {
+    let faults = Vec::<Fault>::deserialize(&report["faults"]).ok()?;
+    let fault = faults.iter().find(|fault| {
+        fault.state == FaultState::Active && fault.severity != Severity::Notice && fault.step() == Step::SignIn
+    })?;
+    // The record outlasts the setup that corrects the cause.
+    Some(Check::new("logins", Err(anyhow!("{}. {}", fault.cause, fault.next_step))).with(Failure::Reported))
+}
+
+pub(super) async fn public_url(Checker { layout, deployment }: &Checker<'_>) -> anyhow::Result<String> {
+    let report = probe(layout).await?;
+    let url = deployment.shared.url();
+    let [cause, advice] = ["cause", "advice"].map(|field| report["failure"][field].as_str().unwrap_or_default());
+    ensure!(report["ok"] == true, "{url}: {cause}. {advice}");
+    if let Some(domain) = deployment.shared.oidc_domain.as_ref().filter(|_| deployment.runs_oidc()) {
+        let discovery = format!("https://{domain}/.well-known/openid-configuration");
+        let sent = http_client(None)?.get(discovery).timeout(REQUEST_TIMEOUT).send().await;
+        let body = match sent {
+            Ok(response) => read_body(response).await,
+            Err(_) => Default::default(),
+        };
+        let document: Value = serde_json::from_slice(&body).unwrap_or_default();
+        ensure!(
+            document["issuer"] == format!("https://{domain}"),
+            "https://{domain} does not reach the OpenID Connect provider; check its DNS record, and the proxy"
+        );
+    }
+    Ok(format!("the probe linked and unlinked a browser through {url}"))
+}
+
+/// Runs one round of the machine's probe, and returns its report.
+pub async fn probe(layout: &Layout) -> anyhow::Result<Value> {
+    let mut probe = program::command(&["probe"])?;
+    probe.envs(Service::Probe.variables(layout)?);
+    probe.env_remove("KINDRED_PROBE_INTERVAL").env_remove("KINDRED_PROBE_LISTEN_OPERATIONS");
+    program::report(&mut probe).await
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_a_fault_that_keeps_users_from_signing_in_now_fails_the_check() {
+        let fails = |state: &str, severity: &str, step: &str| {
+            let fault = json!({ "state": state, "severity": severity, "symptoms": [{ "step": step }] });
+            refused_logins(&json!({ "faults": [fault] })).is_some_and(|check| !check.ok)
+        };
+        assert!(fails("active", "outage", "sign_in"));
+        assert!(!fails("recovering", "outage", "sign_in"));
+        assert!(!fails("active", "notice", "sign_in"));
+        assert!(!fails("active", "outage", "history"));
+    }
+}
