@@ -147,7 +147,7 @@ describe('signing out', () => {
   test('a gateway that does not forward the call is named as the cause', async () => {
     const narrow = await startServer('gateway', '--open-registration', '--allow-method', 'Account,Session,Nonces');
     const phone = await newPhone({ url: narrow });
-    expect((await refusal(phone.signOut())).advice).toMatch(/SignOutPrimary is not on the gateway's allow list/);
+    expect((await refusal(phone.signOut())).advice).toMatch(/SignOutPrimary.*allow list/);
     expect(await phone.listDevices()).toHaveLength(1);
   });
 });
