@@ -13,4 +13,6 @@ inputs:
 plugins:
   - local: protoc-gen-es
     out: src/gen
+    # Otherwise the plugin starts once for each directory.
+    strategy: all
     opt: [target=ts, import_extension=js]

@@ -1,6 +1,7 @@
 import sdk from '../sdk/eslint.config.js';
 
 export default [
+  { ignores: ['out'] },
   ...sdk,
   { languageOptions: { parserOptions: { tsconfigRootDir: import.meta.dirname } } },
   // tsc knows the browser's globals.
