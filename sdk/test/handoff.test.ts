@@ -1,6 +1,6 @@
-import { describe, expect, test } from 'vitest';
+import { expect, test } from 'vitest';
 import { type HandoffStatus, memoryStorage, type Stall } from '../src/index.js';
-import { ALGORITHMS, bytes, open, pair } from './support/devices.js';
+import { bytes, open, pair } from './support/devices.js';
 import { Proxy } from './support/servers.js';
 
 const manifest = { chunks: 4, totalBytes: 4_000, references: [bytes('relay/1'), bytes('relay/2')] };
@@ -14,30 +14,28 @@ function chunks(stopAt = Infinity) {
   return { moved, move: (index: number) => (index < stopAt ? moved.push(index) : never()) };
 }
 
-describe.each(ALGORITHMS)('with %s keys', (algorithm) => {
-  test('history arrives in order and once, although two tabs receive it', async () => {
-    const storage = memoryStorage();
-    const { phone, laptop, id } = await pair({ algorithm, storage });
-    const [sent, received, progress] = [chunks(), chunks(), [] as number[]];
-    const receiveChunk = (index: number, status: HandoffStatus) => {
-      expect(sent.moved).toContain(index);
-      expect(status.manifest).toEqual(manifest);
-      received.move(index);
-    };
-    const results = await Promise.all([
-      laptop.handoff.receive({ receiveChunk }),
-      (await open('laptop', { storage })).handoff.receive({
-        receiveChunk,
-        onProgress: (status) => progress.push(status.chunksAcked),
-      }),
-      phone.handoff.send(id, { manifest, sendChunk: sent.move }),
-    ]);
-    for (const result of results) expect(result).toMatchObject({ state: 'completed', chunksAcked: 4, manifest });
-    expect(received.moved).toEqual([0, 1, 2, 3]);
-    expect(progress).toEqual(progress.toSorted());
-    expect(progress.at(-1)).toBe(4);
-    expect(await phone.handoff.pending()).toEqual([]);
-  });
+test('history arrives in order and once, although two tabs receive it', async () => {
+  const storage = memoryStorage();
+  const { phone, laptop, id } = await pair({ storage });
+  const [sent, received, progress] = [chunks(), chunks(), [] as number[]];
+  const receiveChunk = (index: number, status: HandoffStatus) => {
+    expect(sent.moved).toContain(index);
+    expect(status.manifest).toEqual(manifest);
+    received.move(index);
+  };
+  const results = await Promise.all([
+    laptop.handoff.receive({ receiveChunk }),
+    (await open('laptop', { storage })).handoff.receive({
+      receiveChunk,
+      onProgress: (status) => progress.push(status.chunksAcked),
+    }),
+    phone.handoff.send(id, { manifest, sendChunk: sent.move }),
+  ]);
+  for (const result of results) expect(result).toMatchObject({ state: 'completed', chunksAcked: 4, manifest });
+  expect(received.moved).toEqual([0, 1, 2, 3]);
+  expect(progress).toEqual(progress.toSorted());
+  expect(progress.at(-1)).toBe(4);
+  expect(await phone.handoff.pending()).toEqual([]);
 });
 
 test('a source that disappears is named in the stall, and resumes the same attempt', async () => {

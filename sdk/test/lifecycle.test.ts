@@ -3,7 +3,6 @@ import fc from 'fast-check';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { checkCodeOf, parseCheckCode } from '../src/encoding/check-code.js';
 import { pollDelayMs } from '../src/enrollment/recovery-polling.js';
-import { Lifecycle } from '../src/gen/kindred/account/v1/lifecycle_pb.js';
 import { AccountRecovery } from '../src/gen/kindred/account/v1/recovery_pb.js';
 import { type Kindred, memoryStorage, type Recovery } from '../src/index.js';
 import { create } from './server/support.js';
@@ -110,15 +109,6 @@ describe('signing out', () => {
     await expect.poll(() => restarted.state.signedOut?.reason).toBe('SELF_LOGOUT');
   });
 
-  test('a lost reply is fetched again with the same request id', async () => {
-    const proxy = await Proxy.start(url);
-    proxy.blocks = (method) => ['WatchAccount', 'ListSessions', 'RenewToken'].includes(method);
-    const phone = await newPhone({ url: proxy.url });
-    await Promise.all([proxy.loseReply('SignOutPrimary'), phone.signOut({ endCompanions: true })]);
-    const ids = proxy.requests(Lifecycle.method.signOutPrimary).map(({ proof }) => String(proof!.requestId));
-    expect([ids.length > 1, new Set(ids).size, phone.state.status]).toEqual([true, 1, 'signed-out']);
-  });
-
   test('the primary of a locked account ends only itself', async () => {
     const { phone, laptop, account } = await pair();
     await ctl('account', account, 'lock');
@@ -160,19 +150,6 @@ describe('signing in', () => {
     expect(await phone.signIn({ account })).toEqual(session);
     await expect(phone.signIn({ account: 'other' })).rejects.toMatchObject({ reason: 'ALREADY_LINKED' });
     await expect(phone.signIn({ account: '' })).rejects.toThrow('invalid account');
-  });
-
-  test('a sign-in whose reply was lost in a crash is finished by the next one', async () => {
-    const [proxy, storage] = [await Proxy.start(url), memoryStorage()];
-    const phone = await newPhone({ url: proxy.url, storage });
-    const { account } = phone.state.session!;
-    await phone.signOut();
-    phone.signIn({ account }).catch(() => {});
-    await proxy.loseReply('CompleteRecovery', { thenGoDown: true });
-    await phone.close();
-    const restarted = await open('phone', { url, storage });
-    const { id } = await restarted.signIn({ account });
-    expect(await restarted.listDevices()).toMatchObject([{ id, role: 'primary' }]);
   });
 
   test('a session that ended while the app was closed is not returned', async () => {

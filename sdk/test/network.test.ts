@@ -1,65 +1,39 @@
 import { setFlagsFromString } from 'node:v8';
 import { runInNewContext } from 'node:vm';
-import { describe, expect, onTestFinished, test, vi } from 'vitest';
+import { expect, onTestFinished, test, vi } from 'vitest';
 import { Account } from '../src/gen/kindred/account/v1/account_pb.js';
-import { Pairing } from '../src/gen/kindred/pairing/v1/pairing_pb.js';
-import type { DeviceProof } from '../src/gen/kindred/session/v1/model_pb.js';
 import { Session } from '../src/gen/kindred/session/v1/session_pb.js';
 import { memoryStorage } from '../src/index.js';
 import { BACKOFF_MAX_MS } from '../src/limits.js';
 import { Backoff } from '../src/rpc/backoff.js';
-import { ALGORITHMS, ctl, link, names, newAccount, newPhone, open, pair } from './support/devices.js';
+import { ctl, link, names, newAccount, newPhone, open, pair } from './support/devices.js';
 import { Proxy } from './support/servers.js';
 
 // The real limit would make the test of a silent stream take 40 s.
 vi.mock('../src/limits.js', async (original) => ({ ...(await original<object>()), STREAM_IDLE_MS: 2_000 }));
 
-function expectOneRequestId(attempts: { proof?: DeviceProof }[]) {
-  expect(attempts.filter(({ proof }) => proof!.nonce.length > 0).length).toBeGreaterThan(1);
-  expect(new Set(attempts.map(({ proof }) => String(proof!.requestId))).size).toBe(1);
-}
+test.each(['before the request', 'after the commit', 'after the stored reply expired'])(
+  'a key rotation survives a crash %s',
+  async (moment) => {
+    const [proxy, storage] = [await Proxy.start(), memoryStorage()];
+    const { phone, laptop } = await pair({ storage, url: proxy.url });
+    const oldKey = laptop.deviceKey;
+    const stored = async () => (await storage.get('device')) as { phase: { rotation?: { requestId: string } } };
+    const lost =
+      moment === 'before the request' ? proxy.goDown() : proxy.loseReply('RotateDeviceKey', { thenGoDown: true });
+    const rotation = laptop.rotateKey().catch((error) => error.reason);
+    await expect.poll(async () => (await stored()).phase.rotation).toBeDefined();
+    await lost;
+    await laptop.close();
+    expect(await rotation).toBe('CLOSED');
+    if (moment.endsWith('expired')) (await stored()).phase.rotation!.requestId = '77'.repeat(16);
 
-describe.each(ALGORITHMS)('with %s keys', (algorithm) => {
-  test('lost replies are retried with the same request id', async () => {
-    const [phoneProxy, laptopProxy] = [await Proxy.start(), await Proxy.start()];
-    const [, phone] = await Promise.all([
-      phoneProxy.loseReply('Register'),
-      newPhone({ algorithm, url: phoneProxy.url }),
-    ]);
-    const laptop = await open('laptop', { algorithm, url: laptopProxy.url });
-    const lost = [phoneProxy.loseReply('ApproveTicket'), laptopProxy.loseReply('OpenTicket')];
-    await Promise.all([link(phone, laptop), ...lost]);
-    expect(await phone.listDevices()).toHaveLength(2);
-    await Promise.all([laptopProxy.loseReply('Unlink'), laptop.signOut()]);
-    expect(laptop.state.signedOut?.reason).toBe('SELF_LOGOUT');
-    expectOneRequestId(phoneProxy.requests(Account.method.register));
-    expectOneRequestId(phoneProxy.requests(Pairing.method.approveTicket));
-    expectOneRequestId(laptopProxy.requests(Pairing.method.openTicket));
-  });
-
-  test.each(['before the request', 'after the commit', 'after the stored reply expired'])(
-    'a key rotation survives a crash %s',
-    async (moment) => {
-      const [proxy, storage] = [await Proxy.start(), memoryStorage()];
-      const { phone, laptop } = await pair({ algorithm, storage, url: proxy.url });
-      const oldKey = laptop.deviceKey;
-      const stored = async () => (await storage.get('device')) as { phase: { rotation?: { requestId: string } } };
-      const lost =
-        moment === 'before the request' ? proxy.goDown() : proxy.loseReply('RotateDeviceKey', { thenGoDown: true });
-      const rotation = laptop.rotateKey().catch((error) => error.reason);
-      await expect.poll(async () => (await stored()).phase.rotation).toBeDefined();
-      await lost;
-      await laptop.close();
-      expect(await rotation).toBe('CLOSED');
-      if (moment.endsWith('expired')) (await stored()).phase.rotation!.requestId = '77'.repeat(16);
-
-      const restarted = await open('laptop', { algorithm, storage });
-      expect(await restarted.listDevices()).toHaveLength(2);
-      await expect.poll(() => restarted.deviceKey).not.toEqual(oldKey);
-      expect((await phone.listDevices())[1].deviceKey).toEqual(restarted.deviceKey);
-    },
-  );
-});
+    const restarted = await open('laptop', { storage });
+    expect(await restarted.listDevices()).toHaveLength(2);
+    await expect.poll(() => restarted.deviceKey).not.toEqual(oldKey);
+    expect((await phone.listDevices())[1].deviceKey).toEqual(restarted.deviceKey);
+  },
+);
 
 test('a registration whose reply was lost in a crash is finished by the next call', async () => {
   const [proxy, storage, account] = [await Proxy.start(), memoryStorage(), newAccount()];

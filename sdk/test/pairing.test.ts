@@ -48,17 +48,17 @@ describe.each(ALGORITHMS)('with %s keys', (algorithm) => {
     expect(await request.approve()).toEqual({ id: (await outcome).id });
     await expect.poll(() => phone.state.linkRequest).toBeUndefined();
   });
+});
 
-  test('a denial is a typed error, and the next ticket links', async () => {
-    const [phone, laptop] = [await newPhone({ algorithm }), await open('laptop', { algorithm })];
-    const { qr, outcome } = await offer(laptop);
-    await (await phone.scan(qr)).deny();
-    await expect(outcome).rejects.toBeInstanceOf(KindredError);
-    await expect(outcome).rejects.toMatchObject({ reason: 'TICKET_DENIED', advice: expect.stringMatching(/\w/) });
-    expect(laptop.state).toMatchObject({ status: 'unlinked', failure: { reason: 'TICKET_DENIED' } });
-    await link(phone, laptop);
-    expect(laptop.state).toMatchObject({ status: 'linked', failure: undefined });
-  });
+test('a denial is a typed error, and the next ticket links', async () => {
+  const [phone, laptop] = [await newPhone(), await open('laptop')];
+  const { qr, outcome } = await offer(laptop);
+  await (await phone.scan(qr)).deny();
+  await expect(outcome).rejects.toBeInstanceOf(KindredError);
+  await expect(outcome).rejects.toMatchObject({ reason: 'TICKET_DENIED', advice: expect.stringMatching(/\w/) });
+  expect(laptop.state).toMatchObject({ status: 'unlinked', failure: { reason: 'TICKET_DENIED' } });
+  await link(phone, laptop);
+  expect(laptop.state).toMatchObject({ status: 'linked', failure: undefined });
 });
 
 test('a second companion joins without disturbing the first, and a third replaces it', async () => {

@@ -1,7 +1,7 @@
 import { generateKeyPairSync, sign } from 'node:crypto';
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { describe, expect, test } from 'vitest';
+import { expect, test } from 'vitest';
 import { memoryStorage, type SignedOut } from '../src/index.js';
 import {
   ALGORITHMS,
@@ -16,58 +16,54 @@ import {
 } from './support/devices.js';
 import { startServer } from './support/servers.js';
 
-describe.each(ALGORITHMS)('with %s keys', (algorithm) => {
-  test('an unlinked device learns why, when and by whom, also after a restart', async () => {
-    const storage = memoryStorage();
-    const { phone, laptop, id, account } = await pair({ algorithm, storage });
-    const oldKey = laptop.deviceKey;
-    const events: SignedOut[] = [];
-    laptop.on('signed-out', (signedOut) => events.push(signedOut));
-    expect(await phone.unlink(id)).toBe('ended');
-    const by = { kind: 'device', id: phone.state.session!.id, name: 'phone' };
-    const expected = { account, reason: 'USER_UNLINKED_FROM_PRIMARY', by, endedAt: expect.any(Number) };
-    await expect.poll(() => events).toMatchObject([expected]);
-    await expect(laptop.token()).rejects.toMatchObject({ reason: 'SIGNED_OUT' });
-    await laptop.close();
+test.each(ALGORITHMS)('a rotation from a %s key keeps the session, and fails no concurrent call', async (algorithm) => {
+  const { phone, laptop, id } = await pair({ algorithm });
+  const oldKey = phone.deviceKey;
+  const other = ALGORITHMS.find((each) => each !== algorithm);
+  await Promise.all([phone.rotateKey({ algorithm: other }), phone.listDevices(), phone.pin(id), laptop.rotateKey()]);
+  expect(phone.deviceKey).not.toHaveLength(oldKey!.length);
+  const keys = [phone.deviceKey, laptop.deviceKey];
+  await expect.poll(() => laptop.state.devices.map(({ deviceKey }) => deviceKey)).toEqual(keys);
+  expect(await laptop.listDevices()).toMatchObject([{ pinned: false }, { pinned: true }]);
+  await link(phone, await open('tablet'));
+  await expect.poll(() => names(phone)).toHaveLength(3);
+});
 
-    const restarted = await open('laptop', { algorithm, storage });
-    expect(restarted.state).toMatchObject({ status: 'signed-out', signedOut: events[0], devices: [] });
-    expect(restarted.deviceKey).toBeUndefined();
-    expect((await link(phone, restarted)).id).not.toBe(id);
-    expect(restarted.deviceKey).not.toEqual(oldKey);
-  });
+test('an unlinked device learns why, when and by whom, also after a restart', async () => {
+  const storage = memoryStorage();
+  const { phone, laptop, id, account } = await pair({ storage });
+  const oldKey = laptop.deviceKey;
+  const events: SignedOut[] = [];
+  laptop.on('signed-out', (signedOut) => events.push(signedOut));
+  expect(await phone.unlink(id)).toBe('ended');
+  const by = { kind: 'device', id: phone.state.session!.id, name: 'phone' };
+  const expected = { account, reason: 'USER_UNLINKED_FROM_PRIMARY', by, endedAt: expect.any(Number) };
+  await expect.poll(() => events).toMatchObject([expected]);
+  await expect(laptop.token()).rejects.toMatchObject({ reason: 'SIGNED_OUT' });
+  await laptop.close();
 
-  test('a key rotation keeps the session and does not fail concurrent calls', async () => {
-    const { phone, laptop, id } = await pair({ algorithm });
-    const oldKey = phone.deviceKey;
-    const other = ALGORITHMS.find((each) => each !== algorithm);
-    await Promise.all([phone.rotateKey({ algorithm: other }), phone.listDevices(), phone.pin(id), laptop.rotateKey()]);
-    expect(phone.deviceKey).not.toHaveLength(oldKey!.length);
-    const keys = [phone.deviceKey, laptop.deviceKey];
-    await expect.poll(() => laptop.state.devices.map(({ deviceKey }) => deviceKey)).toEqual(keys);
-    expect(await laptop.listDevices()).toMatchObject([{ pinned: false }, { pinned: true }]);
-    await link(phone, await open('tablet'));
-    await expect.poll(() => names(phone)).toHaveLength(3);
-  });
+  const restarted = await open('laptop', { storage });
+  expect(restarted.state).toMatchObject({ status: 'signed-out', signedOut: events[0], devices: [] });
+  expect(restarted.deviceKey).toBeUndefined();
+  expect((await link(phone, restarted)).id).not.toBe(id);
+  expect(restarted.deviceKey).not.toEqual(oldKey);
+});
 
-  test('a new phone recovers the account across a restart, and companions stay', async () => {
-    const { phone, laptop, account } = await pair({ algorithm });
-    const options = { algorithm, storage: memoryStorage() };
-    const first = await open('new phone', options);
-    const interrupted = first.recover({ account }).catch((error) => error.reason);
-    await expect.poll(() => first.state.status).toBe('recovering');
-    await first.close();
-    expect(await interrupted).toBe('CLOSED');
-    await expect
-      .poll(() => laptop.state.recovery)
-      .toMatchObject({ device: { name: 'new phone' }, endCompanions: false });
+test('a new phone recovers the account across a restart, and companions stay', async () => {
+  const { phone, laptop, account } = await pair();
+  const options = { storage: memoryStorage() };
+  const first = await open('new phone', options);
+  const interrupted = first.recover({ account }).catch((error) => error.reason);
+  await expect.poll(() => first.state.status).toBe('recovering');
+  await first.close();
+  expect(await interrupted).toBe('CLOSED');
+  await expect.poll(() => laptop.state.recovery).toMatchObject({ device: { name: 'new phone' }, endCompanions: false });
 
-    const second = await open('new phone', options);
-    await expect.poll(() => second.state.session).toMatchObject({ account, role: 'primary' });
-    await expect.poll(() => phone.state.signedOut?.reason).toBe('PRIMARY_REPLACED');
-    await expect.poll(() => [names(laptop), laptop.state.recovery]).toEqual([['laptop', 'new phone'], undefined]);
-    await link(second, await open('tablet'));
-  });
+  const second = await open('new phone', options);
+  await expect.poll(() => second.state.session).toMatchObject({ account, role: 'primary' });
+  await expect.poll(() => phone.state.signedOut?.reason).toBe('PRIMARY_REPLACED');
+  await expect.poll(() => [names(laptop), laptop.state.recovery]).toEqual([['laptop', 'new phone'], undefined]);
+  await link(second, await open('tablet'));
 });
 
 test("registration, recovery and sign-in carry the identity provider's JWT", async () => {

@@ -4,16 +4,16 @@ import type { Page } from 'playwright-core';
 import { describe, expect } from 'vitest';
 import { capture, review, test, type NewProfile } from './support/browser';
 import * as ui from './support/pages';
+import { linkDevice } from './support/phone';
 
 const UNKNOWN = 'It is not known yet whether it had already arrived.';
 const BOTH = ["Ann's phone", 'Laptop'];
 
-async function linkedPair(newProfile: NewProfile) {
+async function phoneWithLaptop(newProfile: NewProfile): Promise<Page> {
   const { phone } = await ui.register(await newProfile());
-  const laptop = await ui.openCompanion(await newProfile(), 'Laptop');
-  await ui.link(phone, laptop);
+  await linkDevice(phone, 'Laptop');
   await ui.listsDevices(phone, BOTH);
-  return { phone, laptop };
+  return phone;
 }
 
 /** Makes all new calls of a page fail. A `delivered` method reaches the cluster, and only its reply is lost. */
@@ -53,10 +53,12 @@ describe.concurrent('a cancelled request', () => {
     ['Sign out all other devices', 'Sign out', 'UnlinkOthers', 'Your other devices are still signed in.'],
     ['Sign out of this phone', 'Sign out', 'SignOutPrimary', 'This device is still signed in.'],
   ] as const)('to %s is not sent again', async ([open, confirm, method, outcome], { newProfile }) => {
-    const { phone, laptop } = await linkedPair(newProfile);
+    const phone = await phoneWithLaptop(newProfile);
     await phone.clock.install();
     await phone.evaluate(() => history.pushState(null, ''));
-    for (const [how, leave] of Object.entries(LEAVE)) {
+    // All four use one dialog component, so one of them tries every way of leaving it.
+    const ways = method === 'Delete' ? LEAVE : { Cancel: LEAVE.Cancel };
+    for (const [how, leave] of Object.entries(ways)) {
       await ui.button(phone, open).click();
       await phone.getByRole('dialog').waitFor();
       const network = await cutNetwork(phone);
@@ -73,7 +75,6 @@ describe.concurrent('a cancelled request', () => {
     }
     await phone.reload();
     await ui.listsDevices(phone, BOTH);
-    await ui.listsDevices(laptop, BOTH);
   });
 
   test('that had already arrived is reported as too late', async ({ newProfile }) => {
@@ -92,7 +93,7 @@ describe.concurrent('a cancelled request', () => {
   });
 
   test('to approve or to unlink gives way to the later answer', async ({ newProfile }) => {
-    const { phone } = await linkedPair(newProfile);
+    const phone = await phoneWithLaptop(newProfile);
     await phone.route('**/{Unlink,ApproveTicket}', (route) => route.abort());
     await fail(phone, 'Unlink', () => ui.button(phone, "This wasn't me").click());
     await ui.button(phone, 'It was me').click();

@@ -7,6 +7,7 @@ import { capture, review, test } from './support/browser';
 import { ctl, rollOut, startGateway } from './support/cluster';
 import { eventually } from './support/eventually';
 import * as ui from './support/pages';
+import { linkDevice } from './support/phone';
 
 const MESSAGE = 'Linking is slow in 東京. <img src=x onerror=alert(1)> We are working on it.';
 const OPEN_TICKET = '/kindred.pairing.v1.Pairing/OpenTicket';
@@ -140,7 +141,7 @@ test('when QR codes are not allowed, the page offers a typed code', async ({ new
 
 test('a refused link is diagnosed on both screens', async ({ newProfile }) => {
   const { phone, account } = await ui.register(await newProfile());
-  await ui.link(phone, await ui.openCompanion(await newProfile()));
+  await linkDevice(phone, 'Tablet');
   const companion = await ui.openCompanion(await newProfile());
   await ui.scan(phone, companion);
   await ctl('account', account, 'limit', '1');

@@ -8,7 +8,7 @@ import { IS_FIREFOX, MOBILE, capture, launch } from './support/browser';
 import { ctl } from './support/cluster';
 import { eventually } from './support/eventually';
 import * as ui from './support/pages';
-import { test } from './support/phone';
+import { linkDevice, test } from './support/phone';
 
 describe.concurrent('linking', () => {
   // The first code lasts for a minute.
@@ -199,7 +199,7 @@ describe.concurrent('linking', () => {
     await ui.scan(phone, first);
     expect(await ui.fact(phone, 'Device').textContent()).toBe(markup);
     await ui.approve(phone, first);
-    await ui.link(phone, await ui.openCompanion(await newProfile(), `\u202E${'W'.repeat(125)}`));
+    await linkDevice(phone, `\u202E${'W'.repeat(125)}`);
 
     for (const page of [phone, first]) {
       await ui.listsDevices(page, ["Ann's phone", markup, `\uFFFD${'W'.repeat(125)}`]);

@@ -4,7 +4,7 @@ import { capture, IS_FIREFOX, type NewProfile } from './support/browser';
 import { ctl } from './support/cluster';
 import { eventually } from './support/eventually';
 import * as ui from './support/pages';
-import { test } from './support/phone';
+import { linkDevice, test } from './support/phone';
 import { database, storedSession, storedToken } from './support/storage';
 
 const DAY_MS = 86_400_000;
@@ -181,7 +181,7 @@ describe.concurrent('sessions', () => {
 
     const stayedSignedIn = await ui.watchSignedIn(follower);
     await leader.close();
-    await ui.link(phone, await ui.openCompanion(await newProfile(), 'Tablet'));
+    await linkDevice(phone, 'Tablet');
     await ui.listsDevices(follower, ["Ann's phone", 'Laptop', 'Tablet']);
     await stayedSignedIn();
   });
@@ -247,9 +247,8 @@ describe.concurrent('sessions', () => {
   );
 
   test('a browser that lost its storage replaces its own session', async ({ newProfile }) => {
-    const { phone, companion } = await linkedPair(newProfile);
-    const lost = await storedSession(companion);
-    await companion.close();
+    const { phone } = await ui.register(await newProfile());
+    const lost = await linkDevice(phone, 'Laptop');
     const again = await ui.openCompanion(await newProfile(), 'Laptop');
     await ui.scan(phone, again);
     await phone.getByLabel('A device with this name is already linked').selectOption(lost);

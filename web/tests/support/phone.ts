@@ -1,4 +1,4 @@
-// The SDK in Node as the phone. It costs much less than the phone page, and sends no history.
+// The SDK in Node as the phone, or as a companion. It costs much less than a page, and moves no history.
 
 import { Kindred, memoryStorage } from '@kindred/sdk';
 import { randomUUID } from 'node:crypto';
@@ -47,6 +47,20 @@ class SdkPhone {
     } finally {
       await device.close();
     }
+  }
+}
+
+/** Links a device that has no page by the phone page, and returns its session. */
+export async function linkDevice(phone: Page, name: string): Promise<string> {
+  const device = await open(name);
+  try {
+    const qr = await new Promise<string>((onQr, reject) => device.link({ onQr }).catch(reject));
+    await ui.enter(phone, qr);
+    const [{ id }] = await Promise.all([device.link(), ui.button(phone, 'Approve').click()]);
+    await ui.heading(phone, 'Link a device');
+    return id;
+  } finally {
+    await device.close();
   }
 }
 
