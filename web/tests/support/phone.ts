@@ -50,9 +50,9 @@ class SdkPhone {
   }
 }
 
-/** Links a device that has no page by the phone page, and returns its session. */
+/** Has the phone page link a browser that has no page, and returns its session. */
 export async function linkDevice(phone: Page, name: string): Promise<string> {
-  const device = await open(name);
+  const device = await open(name, 'web');
   try {
     const qr = await new Promise<string>((onQr, reject) => device.link({ onQr }).catch(reject));
     await ui.enter(phone, qr);
@@ -64,6 +64,6 @@ export async function linkDevice(phone: Page, name: string): Promise<string> {
   }
 }
 
-function open(name: string): Promise<Kindred> {
-  return Kindred.open({ url: cluster.url, storage: memoryStorage(), device: { name } });
+function open(name: string, platform?: string): Promise<Kindred> {
+  return Kindred.open({ url: cluster.url, storage: memoryStorage(), device: { name, platform } });
 }
