@@ -63,7 +63,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "backend bench chaos client config connect console core ctl device-cli gateway gateway-cli launcher probe \
          process reports serve setup sidecar telemetry wire",
     ),
-    ("bench", "core wire store replica node client process config connect reports launcher"),
+    ("bench", "core wire client process config connect launcher"),
     ("chaos", "health core wire node check client process config connect reports launcher recorder"),
     ("check", ""),
     ("model", "core"),

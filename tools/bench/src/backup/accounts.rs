@@ -9,68 +9,50 @@ use kindred_core::limits::INCARNATION_NUMBERS;
 use kindred_wire::pb::admin::v1::AccountBundle;
 use prost::Message as _;
 
-use crate::harness::Harness;
+use crate::harness::cluster::TestCluster;
 
 /// The hash of each account's record and sessions, by account id.
 pub(super) type Digests = BTreeMap<Vec<u8>, [u8; 32]>;
 
-#[derive(Debug, Default, serde::Serialize)]
-pub(super) struct Comparison {
-    pub(super) equal: u64,
-    pub(super) different: u64,
-    pub(super) missing: u64,
-    /// Accounts that were not there before, or that appear a second time.
-    pub(super) unexpected: u64,
+/// A restore starts each account's `auth_epoch` anew.
+pub(super) async fn before_restore(cluster: &TestCluster) -> anyhow::Result<Digests> {
+    export(cluster, &|account| AccountBundle { auth_epoch: 0, ..account }).await
 }
 
-impl Comparison {
-    pub(super) fn wrong(&self) -> u64 {
-        self.different + self.missing + self.unexpected
-    }
-}
-
-/// The current accounts as a restore must leave them: the same, with their counters in `incarnation`.
-pub(super) async fn expected_after_restore(harness: &Harness<'_>, incarnation: u64) -> anyhow::Result<Digests> {
-    let mut digests = Digests::new();
+/// Fails unless the accounts are as before, with their counters moved into `incarnation`.
+pub(super) async fn check_restored(cluster: &TestCluster, incarnation: u64, expected: Digests) -> anyhow::Result<()> {
     let offset = incarnation * INCARNATION_NUMBERS;
-    for_each_account(harness, |before| {
-        let after = AccountBundle {
-            home_epoch: before.home_epoch + offset,
-            auth_epoch: offset,
-            set_version: before.set_version + offset,
-            next_session_seq: before.next_session_seq + offset,
-            record_version: before.record_version + offset,
-            ..before
-        };
-        digests.insert(after.account.to_vec(), digest(after));
-    })
-    .await?;
-    Ok(digests)
+    let without_offset = |account: AccountBundle| AccountBundle {
+        home_epoch: account.home_epoch.wrapping_sub(offset),
+        auth_epoch: account.auth_epoch.wrapping_sub(offset),
+        set_version: account.set_version.wrapping_sub(offset),
+        next_session_seq: account.next_session_seq.wrapping_sub(offset),
+        record_version: account.record_version.wrapping_sub(offset),
+        ..account
+    };
+    let found = export(cluster, &without_offset).await?;
+    let equal = found.iter().filter(|(account, digest)| expected.get(*account) == Some(digest)).count();
+    ensure!(
+        found == expected,
+        "of {} accounts, the restore has {}, and {equal} unchanged",
+        expected.len(),
+        found.len()
+    );
+    Ok(())
 }
 
-pub(super) async fn compare(harness: &Harness<'_>, mut expected: Digests) -> anyhow::Result<Comparison> {
-    let mut comparison = Comparison::default();
-    for_each_account(harness, |account| match expected.remove(&account.account[..]) {
-        Some(wanted) if wanted == digest(account.clone()) => comparison.equal += 1,
-        Some(_) => comparison.different += 1,
-        None => comparison.unexpected += 1,
-    })
-    .await?;
-    Ok(Comparison { missing: expected.len() as u64, ..comparison })
-}
-
-/// Leaves out only the time of the read.
-fn digest(account: AccountBundle) -> [u8; 32] {
-    let bytes = AccountBundle { shard_time_ms: 0, idle_clock_ms: 0, ..account }.encode_to_vec();
-    sha256(&[bytes.as_slice()]).0
-}
-
-async fn for_each_account(harness: &Harness<'_>, mut visit: impl FnMut(AccountBundle)) -> anyhow::Result<()> {
-    let operator = harness.cluster.operator()?;
+async fn export(cluster: &TestCluster, normalize: &dyn Fn(AccountBundle) -> AccountBundle) -> anyhow::Result<Digests> {
+    let operator = cluster.local.operator()?;
     let mut export = operator.export_accounts(None);
+    let mut digests = Digests::new();
     while let Some(page) = export.next().await? {
         ensure!(page.too_large.is_empty(), "the export skipped an account");
-        page.accounts.into_iter().chain(page.deleted_accounts).for_each(&mut visit);
+        for account in page.accounts.into_iter().chain(page.deleted_accounts) {
+            // The time of the read is not part of the account.
+            let account = AccountBundle { shard_time_ms: 0, idle_clock_ms: 0, ..normalize(account) };
+            let digest = sha256(&[&account.encode_to_vec()]).0;
+            ensure!(digests.insert(account.account.to_vec(), digest).is_none(), "the export has an account twice");
+        }
     }
-    Ok(())
+    Ok(digests)
 }

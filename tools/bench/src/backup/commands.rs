@@ -1,110 +1,78 @@
-//! Runs `kindred ctl backup` as child processes, and measures their time and memory.
+//! Runs `kindred ctl backup` as child processes.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::time::Duration;
 
-use anyhow::ensure;
-use kindred_process::server_binary;
-use serde_json::Value;
+use anyhow::{Context as _, ensure};
+use serde::Deserialize;
 use tokio::process::Command;
-use tokio::time::{Instant, sleep};
 
-use crate::harness::{Harness, spinner};
-use crate::loadgen::cpu::{peak_resident_bytes, resident_bytes};
+use crate::harness::cluster::TestCluster;
 
-const SAMPLE_INTERVAL: Duration = Duration::from_millis(5);
-
-#[derive(Clone, Copy, Debug, Default, serde::Serialize)]
-pub(super) struct Step {
-    pub(super) seconds: f64,
-    /// The command's peak resident set, as last read before it exited.
-    pub(super) peak_memory_bytes: u64,
-    /// The largest resident set of any node while the command ran.
-    pub(super) node_peak_memory_bytes: u64,
+#[derive(Deserialize)]
+pub(super) struct Saved {
+    cluster: String,
+    pub(super) bytes: u64,
+    pub(super) archive: Option<String>,
+    pub(super) archive_problem: Option<String>,
 }
 
-pub(super) struct Commands<'a> {
-    harness: &'a Harness<'a>,
-    location: PathBuf,
-    key: PathBuf,
+#[derive(Deserialize)]
+pub(super) struct Restored {
+    pub(super) new_incarnation: u64,
 }
 
-impl<'a> Commands<'a> {
-    /// Creates `directory` with a backup key in it.
-    pub(super) async fn create(harness: &'a Harness<'a>, directory: &Path) -> anyhow::Result<Self> {
-        std::fs::create_dir(directory)?;
-        let commands = Self::open(harness, directory);
-        commands.run("key", command("key")?.arg("--out").arg(&commands.key)).await?;
+pub(super) struct Commands {
+    program: PathBuf,
+    /// The arguments that name the backups' directory and key.
+    location: [OsString; 3],
+    /// The arguments that reach the cluster.
+    connection: [OsString; 4],
+}
+
+impl Commands {
+    /// Creates a backup key in the cluster's directory, which also gets the backups.
+    pub(super) async fn new(program: &Path, cluster: &TestCluster) -> anyhow::Result<Self> {
+        let local = &cluster.local;
+        let key = local.root.join("backup.key");
+        let tls = local.tls.as_ref().context("the cluster has no certificates")?;
+        let commands = Self {
+            program: program.to_owned(),
+            location: [local.root.join("backups").into(), "--backup-key".into(), key.clone().into()],
+            connection: ["--address".into(), local.gateways().join(",").into(), "--tls".into(), tls.into()],
+        };
+        run(commands.command("key").arg("--out").arg(key)).await?;
         Ok(commands)
     }
 
-    pub(super) fn open(harness: &'a Harness<'a>, directory: &Path) -> Self {
-        Self { harness, location: directory.join("backups"), key: directory.join("backup.key") }
-    }
-
-    /// Also returns the command's output.
-    pub(super) async fn save(&self, flags: &[&str]) -> anyhow::Result<(Step, Value)> {
-        let mut save = self.on_location("save")?;
-        self.run("save", self.on_cluster(save.args(flags))).await
+    /// This also starts the log archive.
+    pub(super) async fn save(&self) -> anyhow::Result<Saved> {
+        Ok(serde_json::from_slice(&run(self.command("save").args(&self.location).args(&self.connection)).await?)?)
     }
 
     pub(super) async fn stop_archive(&self) -> anyhow::Result<()> {
-        self.run("stop", self.on_cluster(&mut command("stop")?)).await.map(drop)
+        run(self.command("stop").args(&self.connection)).await.map(drop)
     }
 
-    pub(super) async fn verify(&self) -> anyhow::Result<Step> {
-        Ok(self.run("verify", &mut self.on_location("verify")?).await?.0)
+    /// Restores into the data directory of the node with this configuration file.
+    pub(super) async fn restore(&self, saved: &Saved, config: &Path) -> anyhow::Result<Restored> {
+        let mut restore = self.command("restore");
+        restore.args(&self.location).args(["--without-archive", "--accept-loss", &saved.cluster]);
+        Ok(serde_json::from_slice(&run(restore.arg("--config").arg(config)).await?)?)
     }
 
-    /// Restores as this node, but into another data directory.
-    pub(super) async fn restore(&self, node: usize, flags: &[&str], data_dir: &Path) -> anyhow::Result<(Step, Value)> {
-        let mut restore = self.on_location("restore")?;
-        restore.args(flags).arg("--config").arg(self.harness.cluster.nodes[node].config());
-        self.run("restore", restore.env("KINDRED_NODE__DATA_DIR", data_dir)).await
-    }
-
-    fn on_cluster<'c>(&self, command: &'c mut Command) -> &'c mut Command {
-        command.args(["--address", &self.harness.cluster.gateways().join(",")]);
-        match &self.harness.cluster.tls {
-            Some(directory) => command.arg("--tls").arg(directory),
-            None => command.arg("--plaintext"),
-        }
-    }
-
-    fn on_location(&self, name: &str) -> anyhow::Result<Command> {
-        let mut command = command(name)?;
-        command.arg(&self.location).arg("--backup-key").arg(&self.key);
-        Ok(command)
-    }
-
-    async fn run(&self, name: &str, command: &mut Command) -> anyhow::Result<(Step, Value)> {
-        let bar = spinner(name);
-        let started = Instant::now();
-        let nodes = self.harness.pids();
-        let child = command.spawn()?;
-        let pid = child.id();
-        let mut step = Step::default();
-        let mut finished = std::pin::pin!(child.wait_with_output());
-        let output = loop {
-            tokio::select! {
-                output = &mut finished => break output?,
-                () = sleep(SAMPLE_INTERVAL) => {}
-            }
-            step.peak_memory_bytes = pid.and_then(peak_resident_bytes).unwrap_or(step.peak_memory_bytes);
-            let in_nodes = nodes.iter().copied().filter_map(resident_bytes);
-            step.node_peak_memory_bytes = in_nodes.fold(step.node_peak_memory_bytes, u64::max);
-        };
-        step.seconds = started.elapsed().as_secs_f64();
-        bar.finish_and_clear();
-        ensure!(output.status.success(), "{name} failed: {}", String::from_utf8_lossy(&output.stderr).trim_end());
-        Ok((step, serde_json::from_slice(&output.stdout)?))
+    fn command(&self, name: &str) -> Command {
+        let mut command = Command::from(kindred_launcher::command(&self.program, None));
+        command.args(["ctl", "backup", name, "--output", "json"]).stdin(Stdio::null()).kill_on_drop(true);
+        command
     }
 }
 
-fn command(name: &str) -> anyhow::Result<Command> {
-    let mut command = Command::from(kindred_launcher::command(&server_binary()?, None));
-    command.args(["ctl", "backup", name, "--output", "json"]);
-    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
-    Ok(command)
+/// Returns the standard output.
+async fn run(command: &mut Command) -> anyhow::Result<Vec<u8>> {
+    let output = command.output().await?;
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "`kindred ctl backup` failed: {}", stderr.trim_end());
+    Ok(output.stdout)
 }

@@ -5,141 +5,137 @@
 //!   capacity ─► calm ─► storm ─► backlog
 //! ```
 //!
-//! - **Capacity** is the better rate of a small and a large closed loop of pairings. It is the nodes' only if they used
-//!   their whole processor.
-//! - **Calm** is 80 % of that rate, and **the storm** `--factor` times it. Unlinks run beside both, and count from
+//! - **Capacity** is the better rate of a small and a large closed loop of pairings.
+//! - **Calm** is 80% of that rate, and **the storm** `--factor` times it. Unlinks run beside both, and count from
 //!   their scheduled start until the device knows.
 //! - **The backlog** has no new users. It ends when all are served, or after `--backlog-seconds`.
-//! - **The load was offered** if the new users match `--factor` and the generator's delay is short. A round counts as
-//!   saturated if users started late, or if the generator had no processor time to spare. The figures then describe
-//!   the gateway's processors rather than the nodes. More `--shards` lower the capacity, and with it the load.
+//! - A round counts as **saturated** if users started late, or if the generator had no processor time to spare. The
+//!   figures then describe the gateway's processors rather than the nodes. More `--shards` lower the capacity, and with
+//!   it the load.
 
+mod affinity;
 mod probe;
 mod users;
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
+use std::time::Duration;
 
 use tokio::time::timeout;
 
+use self::affinity::CpuSplit;
 use self::probe::Probe;
 use self::users::Users;
-use super::args::{Args, Build};
-use super::cluster::{STORED_PHONES_MAX, StoredCluster};
 use super::gateway::Gateway;
-use super::meter::Meter;
-use super::network::{Network, Sharing};
-use super::report::{Figure, Round};
-use crate::harness::{count_new_terms, print_status};
-use crate::loadgen::affinity::CpuSplit;
-use crate::overload::{CALM_SHARE, GENERATOR_CORES_MAX};
+use super::{Args, Deployment};
+use crate::devices::{Network, Sharing};
+use crate::harness::meter::Meter;
+use crate::harness::report::{Figure, Round, Unit};
+use crate::harness::rounds::Turn;
 
+/// The calm load, as a share of capacity.
+const CALM_SHARE: f64 = 0.8;
 /// The pairings in flight at capacity: first the minimum, and then enough to fill each shard's batches.
 const IN_FLIGHT_MIN: usize = 64;
 const IN_FLIGHT_PER_SHARD: usize = 32;
-const START_DELAY_MS_MAX: f64 = 1_000.0;
+const PHONES_MAX: usize = 30_000;
+const START_DELAY_MAX: Duration = Duration::from_secs(1);
+/// A generator that uses more of its processor holds back the admitted pairings, and so relieves the cluster.
+const GENERATOR_CORES_MAX: f64 = 0.9;
 
-pub(super) async fn measure(
-    args: &Args,
-    build: &Build,
-    cluster: &mut StoredCluster<'_>,
-    round: &mut Round,
-) -> anyhow::Result<()> {
+const CAPACITY: Figure = Figure::new("gateway_storm_capacity_per_s", "Capacity for pairings", Unit::PerSecond);
+const CALM_UNLINK: Figure =
+    Figure::new("gateway_storm_calm_unlink_p99_ms", "At 80% of it: until an unlinked device knows, p99", Unit::Millis);
+const STORM_UNLINK: Figure =
+    Figure::new("gateway_storm_unlink_p99_ms", "Storm: until an unlinked device knows, p99", Unit::Millis);
+const COMPLETED: Figure =
+    Figure::new("gateway_storm_completed_ratio", "Storm: completed pairings, of capacity", Unit::Share);
+const BACKLOG: Figure =
+    Figure::new("gateway_storm_backlog_ratio", "Afterwards: completed pairings, of capacity", Unit::Share);
+const SATURATED: Figure =
+    Figure::new("gateway_storm_saturated_rounds", "Rounds with a saturated load generator", Unit::Disturbances);
+
+pub(super) fn check_processors() -> anyhow::Result<()> {
+    CpuSplit::new().map(drop)
+}
+
+pub(super) async fn measure(args: &Args, turn: &Turn<'_>, round: &mut Round) -> anyhow::Result<()> {
+    let mut deployment = Deployment::import(args, turn, "storm", 2 * args.unlinks_per_phase()).await?;
     let cpus = CpuSplit::new()?;
     cpus.enter_cluster()?;
-    cluster.start().await?;
+    deployment.cluster.restart_with_admission().await?;
     cpus.enter_generator()?;
-    let harness = &cluster.harness;
-    let fixtures = &harness.fixtures;
-    let mut gateway = Gateway::start(args, build, harness).await?;
-    let network = Network::new(fixtures.env, build.sdk, gateway.endpoint.clone(), fixtures.cluster, Sharing::Pooled);
-    let users = Rc::new(Users::new(network, cluster.phones(STORED_PHONES_MAX as usize)?));
-    let probe = Probe::start(args, build.sdk, &gateway.endpoint, cluster).await?;
-    let meter = Meter::new(harness.pids(), gateway.server.pid());
-    let terms = harness.terms().await;
+    let cluster = &deployment.cluster;
+    let mut gateway = Gateway::start(args, turn, cluster).await?;
+    let network = Network::new(turn.env, gateway.endpoint.clone(), cluster.id, Sharing::Pooled);
+    let users = Rc::new(Users::new(network, deployment.phones().take(PHONES_MAX).collect()));
+    let probe = Probe::start(args, &gateway.endpoint, &deployment).await?;
+    let meter = Meter { gateway: gateway.server.pid(), ..cluster.meter() };
+    let terms = cluster.terms().await;
 
-    let mut run = Run { args, cpus, meter, users, probe, round };
-    let result = run.phases().await;
-    run.round.count("storm's backlog", run.users.take_counts());
-    run.round.record(Figure::GatewayElections, count_new_terms(&terms, &harness.terms().await) as f64);
+    let storm = Storm { args, cpus, meter, users, probe };
+    let result = storm.phases(round).await;
+    round.count("storm's backlog", storm.users.take_incidents());
+    cluster.record_elections(&terms, round).await;
+    deployment.cluster.check_running()?;
     gateway.server.check()?;
-    run.round.record(Figure::GatewayFalseFailovers, gateway.hung_connections().await?);
+    gateway.record_false_failovers(round).await?;
     result
 }
 
-struct Run<'a> {
+struct Storm<'a> {
     args: &'a Args,
     cpus: CpuSplit,
     meter: Meter,
     users: Rc<Users>,
     probe: Probe,
-    round: &'a mut Round,
 }
 
-impl Run<'_> {
-    async fn phases(&mut self) -> anyhow::Result<()> {
+impl Storm<'_> {
+    async fn phases(&self, round: &mut Round) -> anyhow::Result<()> {
         let length = self.args.phase_length();
-        let capacity = self.capacity().await?;
-        self.users.prepare((CALM_SHARE + f64::from(self.args.scale.factor)) * capacity * length.as_secs_f64())?;
+        let capacity = self.capacity(round).await?;
+        self.users.prepare((CALM_SHARE + f64::from(self.args.factor)) * capacity * length.as_secs_f64())?;
 
         let calm = self.meter.measure("calm", self.users.arrive(CALM_SHARE * capacity, length));
         let ((crowd, _), unlinks) = futures::join!(calm, self.probe.measure());
         // Users who are left would count for the storm.
-        let _ = timeout(length, crowd?.wait_served()).await;
-        self.round.count("calm", self.users.take_counts());
-        unlinks?.record(self.round, "calm", Figure::GatewayCalmUnlink);
-        self.storm(capacity).await
+        let _ = timeout(length, crowd.wait_served()).await;
+        round.count("calm", self.users.take_incidents());
+        unlinks?.record(round, "calm", CALM_UNLINK);
+
+        let ((), unlinks) = futures::join!(self.storm(capacity, round), self.probe.measure());
+        unlinks?.record(round, "storm", STORM_UNLINK);
+        Ok(())
     }
 
-    async fn capacity(&mut self) -> anyhow::Result<f64> {
-        let mut capacity = 0.0;
-        let most = IN_FLIGHT_MIN.max(IN_FLIGHT_PER_SHARD * self.args.scale.shards as usize);
+    async fn capacity(&self, round: &mut Round) -> anyhow::Result<f64> {
+        let mut capacity = 0.0_f64;
+        let most = IN_FLIGHT_MIN.max(IN_FLIGHT_PER_SHARD * self.args.shards as usize);
         for in_flight in BTreeSet::from([IN_FLIGHT_MIN, most]) {
-            let (rate, usage) =
-                self.meter.measure("capacity", self.users.capacity(in_flight, self.args.phase_length())).await;
-            self.round.count("capacity", self.users.take_counts());
-            let rate = rate?;
-            print_status(&format!("{rate:.0} pairings per second with {in_flight} in flight"));
-            if rate > capacity {
-                capacity = rate;
-                self.round.record(Figure::GatewayCapacity, capacity);
-                self.round.record_cost(Figure::GatewayCapacityCores, usage.cpu_us_per_s.per(1e6));
-            }
+            let load = self.users.capacity(in_flight, self.args.phase_length());
+            let (rate, _) = self.meter.measure("capacity", load).await;
+            round.count("capacity", self.users.take_incidents());
+            capacity = capacity.max(rate?);
         }
+        round.record(CAPACITY, capacity);
         Ok(capacity)
     }
 
-    async fn storm(&mut self, capacity: f64) -> anyhow::Result<()> {
-        let Self { args, cpus, meter, users, probe, round } = self;
-        let load = async {
-            let requests = users.requests();
-            let arrive = users.arrive(f64::from(args.scale.factor) * capacity, args.phase_length());
-            let (crowd, usage) = meter.measure("storm", arrive).await;
-            let crowd = crowd?;
-            let served = crowd.served();
-            round.count("storm", users.take_counts());
-            round.record(
-                Figure::GatewayOffered,
-                crowd.start_delays.stats().succeeded() as f64 / usage.seconds / capacity,
-            );
-            round.record(Figure::GatewayCalls, (users.requests() - requests) as f64 / usage.seconds);
-            round.record(Figure::GatewayCompleted, served / usage.seconds / capacity);
-            let (_, backlog) = meter.measure("backlog", timeout(args.backlog_length(), crowd.wait_served())).await;
-            round.record(Figure::GatewayBacklog, (crowd.served() - served) / backlog.seconds / capacity);
-            crowd.record(round);
-            anyhow::Ok((usage, crowd.start_delays.stats().quantile_ms(0.99)))
-        };
-        let ((usage, start_delay_ms), unlinks) = futures::try_join!(load, probe.measure())?;
-        unlinks.record(round, "storm", Figure::GatewayUnlink);
-        round.record_ratio(Figure::GatewayUnlinkRatio, Figure::GatewayUnlink, Figure::GatewayCalmUnlink);
+    async fn storm(&self, capacity: f64, round: &mut Round) {
+        let Self { args, cpus, meter, users, .. } = self;
+        let arrive = users.arrive(f64::from(args.factor) * capacity, args.phase_length());
+        let (crowd, usage) = meter.measure("storm", arrive).await;
+        let served = crowd.served();
+        round.count("storm", users.take_incidents());
+        round.record(COMPLETED, served / usage.seconds / capacity);
+        let (_, backlog) = meter.measure("backlog", timeout(args.backlog_length(), crowd.wait_served())).await;
+        round.record(BACKLOG, (crowd.served() - served) / backlog.seconds / capacity);
+        crowd.record(round);
 
-        let cores = usage.cpu_us_per_s.per(1e6);
-        let shared_load = (cores.gateway + usage.generator_cores) / f64::from(cpus.generator_processors());
+        let shared_cores = usage.cpu_us_per_s.gateway / 1e6 + usage.generator_cores;
+        let shared_load = shared_cores / f64::from(cpus.generator_processors());
         let is_busy = shared_load.max(usage.generator_cores) > GENERATOR_CORES_MAX;
-        round.record_cost(Figure::GatewayCores, cores);
-        round.record(Figure::GatewayGeneratorCores, usage.generator_cores);
-        round.record(Figure::GatewayStartDelay, start_delay_ms);
-        round.record(Figure::GatewaySaturated, (is_busy || start_delay_ms > START_DELAY_MS_MAX).into());
-        Ok(())
+        round.record(SATURATED, (is_busy || crowd.start_delays.quantile(0.99) > Some(START_DELAY_MAX)).into());
     }
 }

@@ -7,18 +7,15 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use kindred_client::{Device, KeyType, LinkedDevice};
 use kindred_core::limits::COMPANION_LIMIT_MAX;
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::fleet::meter::{Timings, arrivals};
-use crate::fleet::network::Network;
-use crate::fleet::population::{SESSIONS_DIFFER, link};
-use crate::fleet::report::{Counts, Figure, Round};
-use crate::fleet::sdk::{Failure, Session};
-use crate::loadgen::driver::{Pace, RunLength, drive};
+use crate::devices::{Failure, Network, SESSIONS_DIFFER, Session, link};
+use crate::harness::load::{Latencies, RunLength, closed_loop, open_loop};
+use crate::harness::report::{Counts, Figure, Incidents, Round, Unit};
 
 /// For the closed loop's last pairings.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(60);
@@ -33,6 +30,10 @@ const USERS_MAX: usize = 500_000;
 /// Leaves room for pairings that are repeated.
 const LINKS_PER_ACCOUNT_MAX: usize = COMPANION_LIMIT_MAX as usize * 3 / 4;
 
+const SERVED: Figure = Figure::new("gateway_storm_served_share", "Users who were linked in the end", Unit::Share);
+const WAIT_P50: Figure = Figure::new("gateway_storm_wait_p50_s", "A user's wait, median", Unit::Seconds);
+const WAIT_MAX: Figure = Figure::new("gateway_storm_wait_max_s", "A user's wait, longest", Unit::Seconds);
+
 pub(super) struct Users {
     network: Network,
     phones: Vec<Session>,
@@ -42,13 +43,13 @@ pub(super) struct Users {
 }
 
 /// The users of one phase.
+#[derive(Default)]
 pub(super) struct Crowd {
     arrived: Cell<usize>,
     /// How late the generator started each user.
-    pub(super) start_delays: Timings,
+    pub(super) start_delays: Latencies,
     /// Of those who are served.
-    waits: RefCell<Vec<Duration>>,
-    served_reloaders: Cell<usize>,
+    waits: Latencies,
 }
 
 impl Users {
@@ -58,13 +59,9 @@ impl Users {
         Self { network, phones, keys: RefCell::default(), count: Cell::new(0), failures: RefCell::default() }
     }
 
-    /// The retries and the failures since the previous call.
-    pub(super) fn take_counts(&self) -> (Counts, Counts) {
-        (self.network.context.retries.take(), self.failures.take())
-    }
-
-    pub(super) fn requests(&self) -> u64 {
-        self.network.context.requests.get()
+    /// Those since the previous call.
+    pub(super) fn take_incidents(&self) -> Incidents {
+        Incidents { retries: self.network.context.retries.take(), failures: self.failures.take() }
     }
 
     /// Derives the keys of `users` more users, and checks that the accounts have room for them.
@@ -79,30 +76,20 @@ impl Users {
 
     /// Pairings per second in a closed loop.
     pub(super) async fn capacity(&self, in_flight: usize, length: Duration) -> anyhow::Result<f64> {
-        let call = async |_: usize, ()| self.pair(None).await.map(|()| None).map_err(|Failure(cause)| cause);
-        let started = Instant::now();
-        let pace = Pace::Closed(in_flight);
-        let run = drive(&pace, RunLength::Time(length), || Some(()), call);
-        let stats = timeout(length + FINISH_TIMEOUT, run).await.context("pairings at capacity did not finish")??;
-        ensure!(stats.failed() == 0, "pairings at capacity failed: {:?}", stats.errors);
-        // In a very short phase, no pairing may finish within the window.
-        Ok(stats.per_second().max(stats.completed as f64 / started.elapsed().as_secs_f64()))
+        let call = async |_, _| self.pair(None).await.map_err(|Failure(cause)| anyhow!(cause));
+        let load = timeout(length + FINISH_TIMEOUT, closed_loop(in_flight, RunLength::Time(length), call));
+        Ok(load.await.context("pairings at capacity did not finish")?.context("pair at capacity")?.per_second)
     }
 
     /// Starts users for `length`. They go on afterwards, until the round ends.
-    pub(super) async fn arrive(self: &Rc<Self>, per_second: f64, length: Duration) -> anyhow::Result<Rc<Crowd>> {
-        let crowd = Rc::new(Crowd {
-            arrived: Cell::new(0),
-            start_delays: Timings::new()?,
-            waits: RefCell::default(),
-            served_reloaders: Cell::new(0),
-        });
+    pub(super) async fn arrive(self: &Rc<Self>, per_second: f64, length: Duration) -> Rc<Crowd> {
+        let crowd = Rc::new(Crowd::default());
         let start = async |scheduled| {
             let reloads = crowd.arrived.replace(crowd.arrived.get() + 1).is_multiple_of(USERS_PER_RELOADER);
             spawn_local(self.clone().visit(crowd.clone(), scheduled, reloads));
         };
-        futures::join!(arrivals(per_second, 2, |at| at < length, start), sleep(length));
-        Ok(crowd)
+        futures::join!(open_loop(per_second, 2, |at| at < length, start), sleep(length));
+        crowd
     }
 
     async fn visit(self: Rc<Self>, crowd: Rc<Crowd>, scheduled: Instant, reloads: bool) {
@@ -112,8 +99,7 @@ impl Users {
             counts.borrow_mut().add(format!("a user started over after {cause}"));
             sleep(ERROR_PAUSE).await;
         }
-        crowd.waits.borrow_mut().push(scheduled.elapsed());
-        crowd.served_reloaders.update(|count| count + usize::from(reloads));
+        crowd.waits.record_since(scheduled);
     }
 
     async fn pair(&self, reload_after: Option<Duration>) -> Result<(), Failure> {
@@ -125,7 +111,7 @@ impl Users {
 
 impl Crowd {
     pub(super) fn served(&self) -> f64 {
-        self.waits.borrow().len() as f64
+        self.waits.count() as f64
     }
 
     pub(super) async fn wait_served(&self) {
@@ -136,15 +122,8 @@ impl Crowd {
 
     /// Records who has been served so far, and after how long.
     pub(super) fn record(&self, round: &mut Round) {
-        let arrived = self.arrived.get().max(1);
-        let reloaders = arrived.div_ceil(USERS_PER_RELOADER);
-        round.record(Figure::GatewayServed, self.served() / arrived as f64);
-        round.record(Figure::GatewayReloadersServed, self.served_reloaders.get() as f64 / reloaders as f64);
-        let mut waits = self.waits.borrow_mut();
-        waits.sort_unstable();
-        if let Some(longest) = waits.last() {
-            round.record(Figure::GatewayWaitP50, waits[waits.len() / 2].as_secs_f64());
-            round.record(Figure::GatewayWaitMax, longest.as_secs_f64());
-        }
+        round.record(SERVED, self.served() / self.arrived.get().max(1) as f64);
+        round.record_quantile(WAIT_P50, &self.waits, 0.5);
+        round.record_quantile(WAIT_MAX, &self.waits, 1.0);
     }
 }
