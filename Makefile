@@ -45,7 +45,7 @@ LINTED_SCRIPTS := scripts/build-previous scripts/check-protos scripts/write-fixt
 	scripts/dist scripts/package scripts/release scripts/rocksdb scripts/tool scripts/fuzz deploy/runbook/recover \
 	scripts/local-kubernetes scripts/version scripts/image scripts/sim scripts/run-suites scripts/affected \
 	scripts/sim-coverage scripts/python-package scripts/android scripts/check-web scripts/rustc-wrapper \
-	scripts/deb $(wildcard deploy/debian/p*) tests/conformance/run .ci/run
+	scripts/bench scripts/deb $(wildcard deploy/debian/p*) tests/conformance/run .ci/run
 # With kindred-tests among the packages, dependencies get the same features as in a build of the whole workspace.
 SHARED := --package kindred --package kindred-tests
 NEXTEST = "$$(scripts/tool cargo-nextest)" nextest run
@@ -63,7 +63,6 @@ SLOW_SUITES := $(shell awk '/^[a-z]/ { print $$1 }' tests/slow-suites.txt)
 # These do not depend on real time, so they run beside the others at a low priority.
 COMPUTING_SUITES := sim-smoke test-deploy test-site check-%
 RELEASE_SUITES := upgrade-test kubernetes-test test-firefox package dist image-test machine-test sim-mutants
-BENCH_RESULTS := bench-results
 SEED ?= 1
 FUZZ_ROUNDS ?= 50
 
@@ -333,20 +332,6 @@ fuzz: ## fuzz every decoder with FUZZ_ROUNDS (50) times the inputs of `make test
 	@echo "FUZZ_ROUNDS=$(FUZZ_ROUNDS) FUZZ_SEED=$(FUZZ_SEED) make fuzz repeats this run"
 	@cargo test --workspace --quiet --no-fail-fast --tests -- fuzz
 
-bench: release ## measure throughput and latency of links, validations, pairings and watches (BENCH=flags)
-	@"$(RELEASE_DIR)/kindred" bench $(BENCH)
-
-bench-compare: release ## compare with etcd, PostgreSQL, Redis and any BASELINE=binary; results go to bench-results/ (COMPARE=flags)
+bench: release ## print the tables of docs/reference/benchmarks.md, in about 25 minutes (BENCH=arguments runs one benchmark)
 	@scripts/bench-peers
-	@mkdir -p $(BENCH_RESULTS)
-	@"$(RELEASE_DIR)/kindred" bench compare $(if $(BASELINE),--baseline "$(BASELINE)") \
-		--save $(BENCH_RESULTS)/comparison.json --report $(BENCH_RESULTS)/comparison.md $(COMPARE)
-
-bench-fleet: release ## measure connected devices behind the gateway, beside etcd, Redis and any BASELINE=binary (FLEET=flags)
-	@scripts/bench-peers
-	@mkdir -p $(BENCH_RESULTS)
-	@"$(RELEASE_DIR)/kindred" bench fleet $(if $(BASELINE),--baseline "$(BASELINE)") --save $(BENCH_RESULTS)/fleet.json $(FLEET)
-
-bench-scale: release ## measure costs on 3, 6 and 9 nodes and at ten times the accounts; results go to bench-results/ (SCALE=flags)
-	@mkdir -p $(BENCH_RESULTS)
-	@"$(RELEASE_DIR)/kindred" bench scale --save $(BENCH_RESULTS)/scale.json --report $(BENCH_RESULTS)/scale.md $(SCALE)
+	@$(if $(BENCH),"$(RELEASE_DIR)/kindred" bench $(BENCH),scripts/bench "$(RELEASE_DIR)/kindred")

@@ -1,5 +1,5 @@
-//! `kindred bench scale`: what the same accounts and the same load cost on clusters of several sizes. One machine cannot
-//! show throughput growing, because all nodes share its cores.
+//! `kindred bench scale`: what the same accounts and the same load cost on clusters of several sizes. One machine
+//! cannot show throughput growing, because all nodes share its cores.
 //!
 //! A ticket's shard follows from a random key, so with nine shards eight links in nine span two of them. The stores fit
 //! in the page cache, so reads from the disk do not show.

@@ -4,8 +4,8 @@
 //!   The nodes' background load varies by a few milliseconds per second. In the `steady` phase, a second cluster
 //!   without devices runs meanwhile, and the changes in its load are subtracted too.
 //! - **Memory** is the resident set without mapped files.
-//! - **Each operation** runs alone beside the idle fleet, whose cost is subtracted. Heartbeats come in waves of 30 s, so
-//!   the subtraction is exact only if a phase lasts a multiple of that.
+//! - **Each operation** runs alone beside the idle fleet, whose cost is subtracted. Heartbeats come in waves of 30 s,
+//!   so the subtraction is exact only if a phase lasts a multiple of that.
 //! - **Renewals and reconnects** of a fleet that fits on one machine are so rare that the background load would hide
 //!   them. They therefore run at the rates of `--steady-devices` devices, and their cost is divided by their interval.
 //!   Each renewal is for another of `--stored-accounts`, which no node has read since its start. A reconnect has a
