@@ -262,10 +262,6 @@ pub struct LinkedDevice {
     pub home_region: String,
 }
 
-#[doc(hidden)]
-#[deprecated(note = "renamed to `LinkedDevice`")]
-pub type Member = LinkedDevice;
-
 impl LinkedDevice {
     /// Signs a call of `method` on this device's account. `arguments` is the hash of the request's arguments.
     pub fn sign(&self, method: &str, request: RequestId, arguments: &Digest) -> pb::DeviceProof {

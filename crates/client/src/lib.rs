@@ -114,8 +114,6 @@ pub use gateway::{Gateway, Verdict};
 pub use kindred_core::id::{KeyType, PublicKey};
 pub use kindred_wire::labels::ClientLabels;
 pub use rpc::account_recovery::AccountRecoveryProgress;
-#[doc(hidden)]
-pub use rpc::account_recovery::AccountRecoveryProgress as RecoveryProgress;
 pub use rpc::admin::AccountExport;
 pub use rpc::backup::BackupStream;
 pub use rpc::calls::Approve;
@@ -124,9 +122,6 @@ pub use rpc::handoff::HandoffWatch;
 pub use rpc::lifecycle::recovery_check_code;
 pub use rpc::logins::JoinOptions;
 pub use rpc::operator::Operator;
-#[doc(hidden)]
-#[allow(deprecated)]
-pub use {chain::Broken, device::Member};
 
 /// Maximum times a call is signed again: once for a fresh nonce, and once more if that nonce came from the wrong shard
 /// because the request named the wrong home region.
@@ -197,10 +192,6 @@ pub struct RetryPolicy {
     /// Maximum backoff, before jitter. RATE_LIMITED with a longer delay is returned to the caller.
     pub pause_max: Duration,
 }
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `RetryPolicy`")]
-pub type Patience = RetryPolicy;
 
 impl Default for RetryPolicy {
     fn default() -> Self {
@@ -312,12 +303,6 @@ impl Client {
     pub fn with_call_timeout(mut self, timeout: Duration) -> Self {
         self.call_timeout = Some(timeout);
         self
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `with_retry_policy`")]
-    pub fn with_patience(self, retry_policy: RetryPolicy) -> Self {
-        self.with_retry_policy(retry_policy)
     }
 
     fn channel(&self) -> (usize, RpcChannel) {

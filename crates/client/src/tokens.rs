@@ -60,10 +60,6 @@ pub struct TokenRefresher {
     _task: Arc<JoinSet<()>>,
 }
 
-#[doc(hidden)]
-#[deprecated(note = "renamed to `TokenRefresher`")]
-pub type Keeper = TokenRefresher;
-
 #[derive(Clone, Default)]
 struct TokenState {
     token: Option<session::Token>,
@@ -111,12 +107,6 @@ impl TokenRefresher {
             Ok(TokenState { error: Some(error), .. }) => Err(error),
             _ => Err(Arc::new(Status::cancelled("the token renewal task has stopped").into())),
         }
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `replace_rejected`")]
-    pub async fn other_than(&self, rejected: &str) -> Result<session::Token, Arc<Error>> {
-        self.replace_rejected(rejected).await
     }
 }
 
@@ -214,19 +204,6 @@ impl Client {
             self.with_metadata(async |c, r| SessionClient::new(c).renew_token(r).await),
         )
         .await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `renew_token_with_previous`")]
-    pub async fn renew_token_by(
-        &self,
-        linked: &LinkedDevice,
-        audience: Audience,
-        last: &str,
-        wall_ms: impl Fn() -> u64,
-        request: RequestId,
-    ) -> Result<session::RenewTokenReply, Error> {
-        self.renew_token_with_previous(linked, audience, last, wall_ms, request).await
     }
 
     /// Registers the token's device as connected to `gateway`. [`crate::Gateway::connect`] also watches for takeovers.

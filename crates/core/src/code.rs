@@ -75,11 +75,6 @@ impl Code {
         [left, b"-", right].concat().into_iter().map(char::from).collect()
     }
 
-    #[deprecated(note = "renamed to `formatted`")]
-    pub fn shown(&self) -> String {
-        self.formatted()
-    }
-
     /// The key under which `account` finds this code's ticket. It is not keyed, because the account's region need not
     /// have the ticket key. A code that is recovered from it is useless without a session of the account.
     pub fn lookup_digest(&self, account: &AccountId) -> Digest {
@@ -140,11 +135,6 @@ impl TicketKey {
     /// brute-forced from the log.
     pub fn attempt_digest(&self, ticket: &TicketId, typed: &Code) -> Digest {
         hmac(&self.0, &[b"tried", ticket.as_bytes(), typed.letters()])
-    }
-
-    #[deprecated(note = "renamed to `attempt_digest`")]
-    pub fn tried(&self, ticket: &TicketId, typed: &Code) -> Digest {
-        self.attempt_digest(ticket, typed)
     }
 }
 
@@ -248,9 +238,6 @@ pub enum CodeState {
     /// it.
     Over,
 }
-
-#[doc(hidden)]
-pub use CodeState as Standing;
 
 #[cfg(test)]
 mod tests {

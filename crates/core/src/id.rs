@@ -246,10 +246,6 @@ impl fmt::Display for ShardId {
     }
 }
 
-/// The name in release 0.2.0.
-#[doc(hidden)]
-pub use AccountRecoveryId as RecoveryId;
-
 #[cfg(test)]
 mod tests {
     use super::*;

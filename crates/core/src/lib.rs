@@ -42,14 +42,6 @@ pub mod mutants;
 pub mod reconcile;
 pub mod state_machine;
 
-// Paths that release 0.1.0 exposed to users of `kindred-client`.
-#[doc(hidden)]
-pub use {account::set_digest as digest, crypto::canonical, crypto::request_hash as arguments};
-
-// Paths of release 0.2.0.
-#[doc(hidden)]
-pub use disaster_recovery as recovery;
-
 /// A hook for a deliberate bug: one statement that calls the crate's `mutants` module. It is compiled only under
 /// `--cfg kindred_mutants`.
 #[doc(hidden)]

@@ -28,13 +28,6 @@ pub const QR_TICKET_TTL_MS: u64 = 160_000;
 pub const REF_WINDOW_FIRST_MS: u64 = 60_000;
 /// How long each later QR code of a ticket is shown.
 pub const REF_WINDOW_MS: u64 = 20_000;
-/// Intended limit on an account's concurrently scanned QR tickets.
-///
-/// Not enforced. A scan is recorded in the ticket's shard, which does not know the account's other tickets, and
-/// tracking them in the home region would slow every pairing. Each ticket still needs its own signed approval, and the
-/// companion limit still applies.
-#[deprecated(note = "not enforced")]
-pub const SCANNED_TICKETS_MAX: usize = 4;
 /// Lifetime of a CODE ticket.
 pub const CODE_TICKET_TTL_MS: u64 = 180_000;
 /// Failed attempts that lock a CODE ticket.
@@ -413,30 +406,3 @@ pub const SLOT_BATCH_RECORDS_MAX: usize = 512;
 /// Estimated size at which a slot batch is full. Its last record may be a whole account payload.
 pub const SLOT_BATCH_BYTES_MAX: usize = 512 * 1024;
 const _: () = assert!(SLOT_BATCH_BYTES_MAX + ACCOUNT_PAYLOAD_BYTES_MAX < ENTRY_BYTES_MAX);
-
-#[deprecated(note = "renamed to `SUSPENSION_NOTICE_TTL_MS`")]
-pub const SUSPENSION_TOLD_FOR_MS: u64 = SUSPENSION_NOTICE_TTL_MS;
-#[deprecated(note = "renamed to `SUSPENSION_NOTICE_INTERVAL_MS`")]
-pub const SUSPENSION_TOLD_EVERY_MS: u64 = SUSPENSION_NOTICE_INTERVAL_MS;
-#[deprecated(note = "renamed to `REGION_KEY_ROTATION_MS`")]
-pub const REGION_KEY_TURN_MS: u64 = REGION_KEY_ROTATION_MS;
-#[deprecated(note = "renamed to `SESSIONS_PER_QUERY_MAX`")]
-pub const SESSIONS_ASKED_MAX: usize = SESSIONS_PER_QUERY_MAX;
-#[deprecated(note = "renamed to `STATUS_INDEXES_SKIPPED`")]
-pub const STATUS_PLACES_SKIPPED: u64 = STATUS_INDEXES_SKIPPED;
-#[deprecated(note = "renamed to `ACCOUNTS_SCANNED_MAX`")]
-pub const HOLDERS_SEEN_MAX: usize = ACCOUNTS_SCANNED_MAX;
-#[deprecated(note = "renamed to `ACCOUNT_PAYLOAD_RECORDS_MAX`")]
-pub const LUGGAGE_RECORDS_MAX: usize = ACCOUNT_PAYLOAD_RECORDS_MAX;
-#[deprecated(note = "renamed to `ACCOUNT_PAYLOAD_BYTES_MAX`")]
-pub const LUGGAGE_BYTES_MAX: usize = ACCOUNT_PAYLOAD_BYTES_MAX;
-#[deprecated(note = "renamed to `MOVE_TIMEOUT_MS`")]
-pub const MOVE_PATIENCE_MS: u64 = MOVE_TIMEOUT_MS;
-#[deprecated(note = "renamed to `ACCOUNT_PAYLOAD_KEPT_MS`")]
-pub const LUGGAGE_KEPT_MS: u64 = ACCOUNT_PAYLOAD_KEPT_MS;
-#[deprecated(note = "renamed to `FORMER_STATUS_INDEXES_MAX`")]
-pub const PLACES_LISTED_MAX: usize = FORMER_STATUS_INDEXES_MAX;
-#[deprecated(note = "renamed to `SLOT_BATCH_RECORDS_MAX`")]
-pub const PARCEL_RECORDS_MAX: usize = SLOT_BATCH_RECORDS_MAX;
-#[deprecated(note = "renamed to `SLOT_BATCH_BYTES_MAX`")]
-pub const PARCEL_BYTES_MAX: usize = SLOT_BATCH_BYTES_MAX;

@@ -14,9 +14,6 @@ pub struct ClientView {
     pub set: Set,
 }
 
-#[deprecated(note = "renamed to `ClientView`")]
-pub type Believed = ClientView;
-
 /// A session set, as a digest or a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Set {

@@ -25,5 +25,3 @@ pub mod snapshot;
 pub mod sources;
 pub mod steps;
 pub mod summary;
-#[doc(hidden)]
-pub mod trials;

@@ -55,8 +55,6 @@ pub const FAULT_QUIET_MS: u64 = 120_000;
 pub const RETRY_GRACE_MS: u64 = 10_000;
 /// Retryable errors that wait for their grace period on one node. Beyond that, the oldest are counted early.
 pub const GRACE_ERRORS_MAX: usize = 32_768;
-#[doc(hidden)]
-pub use GRACE_ERRORS_MAX as HELD_MAX;
 /// Time in which a device counts as failed at most once.
 pub const REPEAT_MS: u64 = 1_000 * WINDOW_SECONDS_DEFAULT as u64;
 /// Keys in one set of recent attempts. Beyond that, the oldest are forgotten early.

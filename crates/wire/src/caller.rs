@@ -113,11 +113,6 @@ impl Caller {
         Self { role, name: Arc::from("") }
     }
 
-    #[deprecated(note = "renamed to `anonymous`")]
-    pub fn unproven(role: Role) -> Self {
-        Self::anonymous(role)
-    }
-
     /// This operator under the name `operator:NAME:REASON`, for a value of [`REASON_METADATA`]. Returns `None` if the
     /// code is invalid, or if that name is too long to be recorded.
     pub fn with_reason(&self, value: &str) -> Option<Self> {
@@ -130,11 +125,6 @@ impl Caller {
     /// Returns true if the caller is anonymous or authenticated as `name`.
     pub fn may_act_as(&self, name: &str) -> bool {
         self.name.is_empty() || *self.name == *name
-    }
-
-    #[deprecated(note = "renamed to `may_act_as`")]
-    pub fn may_be(&self, name: &str) -> bool {
-        self.may_act_as(name)
     }
 }
 

@@ -25,9 +25,6 @@ const _: () = assert!(kindred_core::limits::ENVELOPE_BYTES_MAX < REQUEST_BYTES_M
 /// The most watches that one `Watches/Multiplex` stream carries at a time.
 pub const MULTIPLEXED_WATCHES_MAX: usize = 16_384;
 
-#[deprecated(note = "renamed to `DirectServer`")]
-pub type ServedCalls = DirectServer;
-
 type Http2Call = <Channel as Service<Request<Body>>>::Future;
 type DirectCall = Pin<Box<dyn Future<Output = Result<Response<Body>, BoxError>> + Send>>;
 
@@ -39,9 +36,6 @@ pub enum RpcChannel {
     /// Direct calls, without a connection.
     Direct(CallService),
 }
-
-#[doc(hidden)]
-pub use RpcChannel as Calls;
 
 impl Service<Request<Body>> for RpcChannel {
     type Response = Response<Body>;

@@ -43,7 +43,3 @@ pub mod text;
 pub mod tls;
 pub mod token;
 pub mod trace;
-
-// Paths that release 0.1.0 exposed to users of `kindred-client`.
-#[doc(hidden)]
-pub use {convert::bundle, token::signing, token::status_list};

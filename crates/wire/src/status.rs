@@ -239,11 +239,6 @@ pub fn with_reason(status: &Status, code: tonic::Code, reason: Reason) -> Status
     Status::with_details(code, status.message(), details(&Failure::new(reason), code, status.message()))
 }
 
-#[deprecated(note = "renamed to `with_reason`")]
-pub fn explained(status: &Status, code: tonic::Code, reason: Reason) -> Status {
-    with_reason(status, code, reason)
-}
-
 /// Rebuilds a status from its encoded details, which include the code and message. Invalid details give UNKNOWN.
 pub fn from_details(details: Bytes) -> Status {
     match pb::Status::decode(details.clone()) {

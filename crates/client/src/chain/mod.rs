@@ -65,20 +65,11 @@ pub enum ChainError {
     Malformed(#[from] Invalid),
 }
 
-#[doc(hidden)]
-pub use ChainError as Broken;
-
 /// Computes the value that `change.digest` must have. Fails if the change cannot be decoded.
 pub fn next_digest(before: &Digest, change: &pb::SetChange) -> Decoded<Digest> {
     let added = change.added.iter().map(decode_added).collect::<Decoded<Vec<_>>>()?;
     let ended = change.ended.iter().map(decode_ended).collect::<Decoded<Vec<_>>>()?;
     Ok(set_digest::next_from_parts(before, change.version, added, ended))
-}
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `next_digest`")]
-pub fn follows(before: &Digest, change: &pb::SetChange) -> Decoded<Digest> {
-    next_digest(before, change)
 }
 
 /// Verifies that `changes` extend the chain from `(version, digest)`, and returns the final version and digest. Fails
@@ -118,12 +109,6 @@ impl View {
     /// Restores a view that the caller has stored.
     pub fn from_parts(account: &AccountId, version: u64, digest: Digest, sessions: BTreeMap<SessionId, u64>) -> Self {
         Self { account: account.clone(), version, digest, sessions }
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `from_parts`")]
-    pub fn held(account: &AccountId, version: u64, digest: Digest, sessions: BTreeMap<SessionId, u64>) -> Self {
-        Self::from_parts(account, version, digest, sessions)
     }
 
     /// The account whose session set this view copies.
@@ -246,12 +231,6 @@ impl View {
         next.check_not_stale(reply.set_version, &digest)?;
         *self = next;
         Ok(())
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `apply_reconcile`")]
-    pub fn reconciled(&mut self, reply: &pb::ReconcileReply) -> Result<(), ChainError> {
-        self.apply_reconcile(reply)
     }
 
     /// Replaces the view without verification, for use after a person has reviewed the differences. Fails only if the

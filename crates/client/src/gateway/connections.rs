@@ -50,9 +50,6 @@ pub enum CloseReason {
     SignedOut(SignedOut),
 }
 
-#[doc(hidden)]
-pub use CloseReason as Lost;
-
 /// A device's connection to this gateway. The gateway tracks it until it is dropped.
 pub struct Connection {
     session: SessionId,
@@ -77,12 +74,6 @@ impl Connection {
             // The sender is gone, so no close reason can arrive.
             None => std::future::pending().await,
         }
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `closed`")]
-    pub async fn lost(&mut self) -> CloseReason {
-        self.closed().await
     }
 }
 

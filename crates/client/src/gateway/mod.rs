@@ -61,8 +61,6 @@ use self::strict::pauses::{self, Pauses};
 use crate::revocations::{Feed, FeedDetails, FeedEvent};
 use crate::{Client, Error, RetryPolicy};
 
-#[doc(hidden)]
-pub use connections::Lost;
 pub use connections::{CloseReason, Connection};
 pub use verdict::{Session, SignedOut, Verdict};
 
@@ -264,12 +262,6 @@ impl Gateway {
     /// Like [`Self::check`], and also requires the token to be bound to `holder`, a key the device has proved it holds.
     pub fn check_with_key(&self, token: &str, holder: &PublicKey) -> Verdict {
         self.check_for(token, Some(holder))
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `check_with_key`")]
-    pub fn check_held(&self, token: &str, holder: &PublicKey) -> Verdict {
-        self.check_with_key(token, holder)
     }
 
     /// Why a token that [`Self::check`] has accepted is now refused, if it is. Use it to end a long response. It

@@ -108,9 +108,6 @@ pub enum FeedEvent {
     },
 }
 
-#[doc(hidden)]
-pub use FeedEvent as News;
-
 /// The revocation of one session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EndedSession {
@@ -127,10 +124,6 @@ pub struct EndedSession {
     /// How long to retain the revocation, in ms from now.
     pub keep_ms: u64,
 }
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `EndedSession`")]
-pub type Ended = EndedSession;
 
 impl EndedSession {
     pub(crate) fn decode(record: &pb::Revocation) -> Option<Self> {
@@ -152,10 +145,6 @@ pub struct SuspendedSession {
     /// still hold one.
     pub keep_ms: u64,
 }
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `SuspendedSession`")]
-pub type Suspended = SuspendedSession;
 
 impl SuspendedSession {
     /// Decodes a notice that was issued `passed_ms` ago.
@@ -286,12 +275,6 @@ impl Feed {
     /// The address of the node that gave [`Self::last_error`].
     pub(crate) fn failed_address(&self) -> String {
         self.client.nodes.get(self.node.saturating_sub(1)).address.clone()
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `last_error`")]
-    pub fn trouble(&self) -> Option<&Status> {
-        self.last_error()
     }
 
     /// Reads the next message, opening a stream first if there is none.

@@ -109,18 +109,6 @@ impl Account {
             None => AccountRecoveryStatus::Ready(recovery),
         }
     }
-
-    /// The name in release 0.2.0.
-    #[doc(hidden)]
-    pub fn pending_recovery(&self, now_ms: u64) -> Option<&AccountRecovery> {
-        self.pending_account_recovery(now_ms)
-    }
-
-    /// The name in release 0.2.0.
-    #[doc(hidden)]
-    pub fn recovery_status(&self, device_key: &PublicKey, now_ms: u64) -> AccountRecoveryStatus<'_> {
-        self.account_recovery_status(device_key, now_ms)
-    }
 }
 
 /// A command that starts, advances or ends an account's recovery.
@@ -190,7 +178,3 @@ pub fn cancel_hash(account: &AccountId, recovery: &AccountRecoveryId) -> Digest 
 fn arguments(account: &AccountId) -> Canonical {
     Canonical::new(TAG_ARGUMENTS).bytes(account.as_bytes())
 }
-
-/// The name in release 0.2.0.
-#[doc(hidden)]
-pub use AccountRecoveryStatus as RecoveryStatus;

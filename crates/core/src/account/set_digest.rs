@@ -31,16 +31,6 @@ pub fn next_from_parts(
     preimage(before, version, added, ended).digest()
 }
 
-#[deprecated(note = "renamed to `next_from_parts`")]
-pub fn next_of(
-    before: &Digest,
-    version: u64,
-    added: impl IntoIterator<Item = (SessionId, u64, PublicKey)>,
-    ended: impl IntoIterator<Item = (SessionId, u64, u64)>,
-) -> Digest {
-    next_from_parts(before, version, added, ended)
-}
-
 /// The bytes that [`next_from_parts`] hashes.
 pub fn preimage(
     before: &Digest,

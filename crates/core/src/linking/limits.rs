@@ -35,7 +35,3 @@ pub const IDS_SKIPPED_BY_DISASTER_RECOVERY: u64 = 1_000;
 
 // An unattended rollout keeps all its events.
 const _: () = assert!(EVENTS_KEPT > STAGES_MAX + 3 && STAGES_MAX <= u8::MAX as usize);
-
-/// The name in release 0.2.0.
-#[doc(hidden)]
-pub use IDS_SKIPPED_BY_DISASTER_RECOVERY as IDS_SKIPPED_BY_RECOVERY;

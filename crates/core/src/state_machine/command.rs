@@ -65,10 +65,6 @@ pub struct Invocation {
     pub command: Command,
 }
 
-/// The name in release 0.2.0.
-#[doc(hidden)]
-pub type Envelope = Invocation;
-
 /// The authenticated author of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Principal {

@@ -11,12 +11,3 @@ pub mod outcome;
 pub mod properties;
 pub mod query;
 pub mod state;
-
-/// Names of release 0.2.0.
-#[doc(hidden)]
-pub mod admit {
-    pub use super::authenticate::{
-        AuthenticationContext as AdmissionContext, PendingAuthentication as PendingAdmission, authenticate as admit,
-        examine,
-    };
-}

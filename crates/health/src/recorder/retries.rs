@@ -124,9 +124,6 @@ pub struct GraceQueue<T> {
     due: BTreeSet<(u64, u64)>,
 }
 
-#[doc(hidden)]
-pub use GraceQueue as Held;
-
 impl<T> Default for GraceQueue<T> {
     fn default() -> Self {
         Self { items: BTreeMap::new(), due: BTreeSet::new() }
@@ -151,11 +148,6 @@ impl<T> GraceQueue<T> {
         self.items.insert(key, (now_ms + RETRY_GRACE_MS, item));
         self.due.insert((now_ms + RETRY_GRACE_MS, key));
         oldest
-    }
-
-    #[doc(hidden)]
-    pub fn hold(&mut self, now_ms: u64, key: u64, item: T) -> Option<T> {
-        self.defer(now_ms, key, item)
     }
 
     pub fn remove(&mut self, key: u64) -> Option<T> {

@@ -57,9 +57,6 @@ pub enum ReloadOutcome {
     Taken,
 }
 
-#[doc(hidden)]
-pub use ReloadOutcome as Reloaded;
-
 /// A [`Net`] with mutual TLS. It dials only nodes. It accepts any certificate that has a role, and attaches the peer's
 /// role and name to the stream.
 pub struct Tls {
@@ -181,11 +178,6 @@ impl Tls {
                 }
             }
         }
-    }
-
-    #[deprecated(note = "renamed to `reload_loop`")]
-    pub async fn follow(self: Arc<Self>, interval: Duration, trigger: Arc<Notify>) {
-        Self::reload_loop(self, interval, trigger).await
     }
 
     fn connect(&self, address: String, name: Option<&str>) -> BoxFuture<'static, io::Result<Stream>> {

@@ -65,11 +65,6 @@ impl TokenError {
         Self::ALL.into_iter().find(|problem| problem.proto() == value)
     }
 
-    #[deprecated(note = "renamed to `from_proto`")]
-    pub fn read(value: pb::TokenProblem) -> Option<Self> {
-        Self::from_proto(value)
-    }
-
     fn advice(self) -> &'static str {
         match self {
             Self::Unreadable => "the token is malformed or is not a Kindred token; the device must renew it",

@@ -16,8 +16,6 @@ use kindred_core::model::{Account, Role, Session};
 use serde::{Deserialize, Serialize};
 
 pub use self::error::TokenError;
-#[doc(hidden)]
-pub use self::error::TokenError as Problem;
 use crate::token::signing::{KeySet, Signer, kid};
 use crate::token::status_list::StatusReference;
 
@@ -292,9 +290,6 @@ pub struct VerifiedToken {
     pub session_end_s: Option<u64>,
 }
 
-#[deprecated(note = "renamed to `VerifiedToken`")]
-pub type Verified = VerifiedToken;
-
 /// Like [`verify`], but also returns the signing key's id and the position of `sub`, for a token cache.
 pub fn verify_with_details(token: &str, keys: &KeySet) -> Result<VerifiedToken, TokenError> {
     let parts = Segments::parse(token).ok_or(TokenError::Unreadable)?;
@@ -318,11 +313,6 @@ pub fn verify_with_details(token: &str, keys: &KeySet) -> Result<VerifiedToken, 
     Ok(VerifiedToken { claims, kid: header.kid.to_owned(), subject, session_end_s: payload.end })
 }
 
-#[deprecated(note = "renamed to `verify_with_details`")]
-pub fn verified(token: &str, keys: &KeySet) -> Result<VerifiedToken, TokenError> {
-    verify_with_details(token, keys)
-}
-
 /// The position of `sub` in an encoded token. A cache that sees a verified token again uses it to decode only the
 /// account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -334,9 +324,6 @@ pub struct SubjectSpan {
     /// The length of `sub` in decoded bytes.
     len: u8,
 }
-
-#[deprecated(note = "renamed to `SubjectSpan`")]
-pub type Subject = SubjectSpan;
 
 impl SubjectSpan {
     /// The most that [`Self::read`] decodes: the longest account id fully percent-encoded, plus three bytes of
@@ -409,11 +396,6 @@ pub fn unverified_ids(token: &str) -> Option<(AccountId, SessionId)> {
     claims(token).map(|claims| (claims.account, claims.session))
 }
 
-#[deprecated(note = "renamed to `unverified_ids`")]
-pub fn named(token: &str) -> Option<(AccountId, SessionId)> {
-    unverified_ids(token)
-}
-
 /// Returns the 48 characters that encode the session id, which are the same in every token of a session. For input that
 /// is not a token the result is arbitrary.
 pub fn session_part(token: &str) -> &[u8; 48] {
@@ -431,20 +413,10 @@ pub fn session_part_for(session: &SessionId) -> [u8; 48] {
     part
 }
 
-#[deprecated(note = "renamed to `session_part_for`")]
-pub fn part_of(session: &SessionId) -> [u8; 48] {
-    session_part_for(session)
-}
-
 /// Returns the header's `kid` without verifying the signature.
 pub fn unverified_kid(token: &str) -> Option<String> {
     let header = Segments::parse(token)?.header;
     serde_json::from_slice::<Header<'_>>(&header).ok().map(|header| header.kid.to_owned())
-}
-
-#[deprecated(note = "renamed to `unverified_kid`")]
-pub fn key_named(token: &str) -> Option<String> {
-    unverified_kid(token)
 }
 
 /// A token split into its decoded segments.

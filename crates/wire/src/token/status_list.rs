@@ -36,19 +36,11 @@ pub struct StatusReference {
     pub uri: String,
 }
 
-#[deprecated(note = "renamed to `StatusReference`")]
-pub type Place = StatusReference;
-
 impl StatusReference {
     /// The reference for `status_index` in `shard`. `None` for index 0, which means unassigned.
     pub fn new(issuer: &str, shard: u32, status_index: u64) -> Option<Self> {
         let idx = status_index % LIST_SESSIONS;
         (status_index != 0).then(|| Self { idx, uri: uri(issuer, shard, status_index / LIST_SESSIONS) })
-    }
-
-    #[deprecated(note = "renamed to `new`")]
-    pub fn of(issuer: &str, shard: u32, status_index: u64) -> Option<Self> {
-        Self::new(issuer, shard, status_index)
     }
 }
 
@@ -68,9 +60,6 @@ pub fn parse_path(path: &str) -> Option<(u32, u64)> {
 /// The bitmap of ended sessions in one list.
 #[derive(Clone, Default)]
 pub struct StatusList(Vec<u8>);
-
-#[deprecated(note = "renamed to `StatusList`")]
-pub type Ended = StatusList;
 
 impl StatusList {
     /// Marks a session as ended. `status_index` must belong to this list.
