@@ -4,8 +4,6 @@
 //!
 //! **Invariant:** a call is sent again only if no server has processed its request, so any method is safe.
 
-use std::error::Error;
-
 use tonic::Status;
 
 /// One call can cross the GOAWAY on the wire, and the next can still find the old connection.
@@ -26,7 +24,7 @@ pub async fn resend_if_unsent<T, F: Future<Output = Result<T, Status>>>(call: im
 fn is_unsent(status: &Status) -> bool {
     // hyper cancels only queued requests. A GOAWAY fails only streams that it excludes or that have no body yet.
     let is_excluded = |error: &h2::Error| error.is_go_away() && error.is_remote() && error.reason() == GRACEFUL;
-    std::iter::successors(status.source(), |error| (*error).source()).any(|error| {
+    crate::status::causes(status).any(|error| {
         error.downcast_ref().is_some_and(hyper::Error::is_canceled) || error.downcast_ref().is_some_and(is_excluded)
     })
 }

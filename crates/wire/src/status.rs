@@ -1,6 +1,7 @@
 //! Converts failures to gRPC statuses with error details, and reads those details back.
 
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -311,6 +312,16 @@ pub fn retry_after(status: &Status) -> Option<Duration> {
 /// Returns the tombstone attached to SIGNED_OUT.
 pub fn tombstone(status: &Status) -> Option<Tombstone> {
     read(status, TOMBSTONE)
+}
+
+/// The transport's errors behind `status`, outermost first. A status that a server sent has none.
+pub fn causes(status: &Status) -> impl Iterator<Item = &(dyn Error + 'static)> {
+    std::iter::successors(status.source(), |error| (*error).source())
+}
+
+/// The innermost message, such as that of a failed TLS handshake.
+pub fn root_cause(status: &Status) -> String {
+    causes(status).last().map_or_else(|| status.message().to_owned(), ToString::to_string)
 }
 
 #[cfg(test)]

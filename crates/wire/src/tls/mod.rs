@@ -8,6 +8,7 @@
 //! - Invalid, expired or mismatched files never replace a working configuration.
 
 mod certificate_id;
+mod failure;
 mod identity;
 mod material;
 mod names;
@@ -30,6 +31,8 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use webpki::KeyUsage;
 
 pub use self::certificate_id::{key_fingerprint, parse_certificate_id, read_key_fingerprint};
+use self::failure::HandshakeError;
+pub use self::failure::TlsFailure;
 pub use self::identity::{Identity, NoIdentity, PART_BYTES_MAX};
 use self::material::Material;
 pub use self::material::{Error, Files, read_key_pair};
@@ -190,7 +193,7 @@ impl Tls {
             let handshake =
                 tokio::time::timeout(HANDSHAKE_TIMEOUT, connector.connect(server_name(&address), stream)).await;
             let handshake = handshake.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-            let stream = handshake.map_err(|error| handshake_error(&address, &error))?;
+            let stream = handshake.map_err(|cause| handshake_error(&address, cause))?;
             let names = peer_names(stream.get_ref().1.peer_certificates())?;
             let node = material.policy.node(&names).map_err(invalid_data)?;
             if name.as_ref().is_some_and(|name| !node.may_act_as(name)) {
@@ -299,6 +302,6 @@ fn server_name(address: &str) -> ServerName<'static> {
         .unwrap_or_else(|_| ServerName::IpAddress(std::net::IpAddr::from([0, 0, 0, 0]).into()))
 }
 
-fn handshake_error(address: &str, error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("TLS handshake with {address} failed: {}", verify::cause(error)))
+fn handshake_error(address: &str, cause: io::Error) -> io::Error {
+    io::Error::new(cause.kind(), HandshakeError { address: address.to_owned(), cause })
 }

@@ -42,7 +42,7 @@ impl Names {
         let spiffe_id = uris.iter().copied().find(is_spiffe).map(str::to_owned);
         let dns = parsed.valid_dns_names().map(|name| name.trim_end_matches('.').to_ascii_lowercase()).collect();
         let names = Self { spiffe_id, dns };
-        // Release 0.1.0 allowed other URIs beside the built-in form.
+        // The built-in form is unambiguous, so it may have other URIs beside it.
         let rivals = uris.iter().copied().filter(|uri| is_spiffe(uri) || names.built_in().is_none());
         if names.spiffe_id.is_some() && rivals.count() > 1 {
             return Err(format!("the certificate has several URIs ({}); a SPIFFE ID must be the only one", list(uris)));
@@ -58,7 +58,7 @@ impl Names {
 
     /// Path validation has the remaining rule, that the leaf is not a CA.
     fn check(&self, usage: Option<KeyUsage>) -> Result<(), String> {
-        // Release 0.1.0 accepted the built-in form without these rules, and they protect nothing there.
+        // These rules protect nothing in the built-in form, and certificates in use may not follow them.
         if self.built_in().is_some() {
             return Ok(());
         }

@@ -222,13 +222,13 @@ pub fn unsigned_with_account(
     compact(TYPE, &kid(&claims.region, key), &payload)
 }
 
-/// The session's role, from a token that the caller has verified. Tokens that release 0.2.0 issued have none.
+/// The session's role, from a token that the caller has verified. `None` if it lacks that claim.
 pub fn device_role(token: &str) -> Option<Role> {
     let payload: serde_json::Value = serde_json::from_slice(&Segments::parse(token)?.payload).ok()?;
     [Role::Primary, Role::Companion].into_iter().find(|role| payload["device_role"] == role_name(*role))
 }
 
-/// The account's generation, from a token that the caller has verified. Tokens from before release 0.4.0 have none.
+/// The account's generation, from a token that the caller has verified. `None` if it lacks that claim.
 pub fn account_generation(token: &str) -> Option<u64> {
     number_claim(token, "ag")
 }

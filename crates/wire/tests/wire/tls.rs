@@ -268,7 +268,7 @@ async fn certificate_that_cannot_serve_is_rejected_with_file_and_cause() {
     for (trust, cause) in [(ca.reissue(past), "`CN=one` expired at 2020"), (ca.reissue(future), "before 2999")] {
         dir.write(&good, &trust);
         assert!(server.reload().unwrap_err().to_string().contains(cause));
-        // Release 0.1.0 ran with such a CA.
+        // A process starts with such a CA, and warns.
         let started = Tls::new(Arc::new(Tcp), dir.files()).unwrap();
         assert!(started.expiry_warning().unwrap().contains(cause) && started.unready_reason().is_none());
     }
@@ -453,7 +453,7 @@ async fn leaf_rules_of_x509_svid_apply() {
         let message = identify(&server, &cert, &ca).await.unwrap_err();
         assert!(message.contains(cause), "{cause}: {message}");
     }
-    // What release 0.1.0 allowed.
+    // The built-in form needs fewer rules.
     let long_serial = |params: &mut rcgen::CertificateParams| params.serial_number = Some(vec![1_u8; 32].into());
     let client_only = |params: &mut rcgen::CertificateParams| params.extended_key_usages = vec![ClientAuth];
     let old = [ca.issue_with(&[OPERATOR], long_serial), ca.issue_with(&[OPERATOR], client_only)];
