@@ -15,7 +15,7 @@ use kindred_health::guardrail::{ArmCounts, TrialCounts};
 use kindred_health::history;
 use kindred_health::limits::RECENT_WINDOWS;
 use kindred_health::merge::{merge, merge_baselines};
-use kindred_health::snapshot::{Anomaly, Baseline, IncidentNotice, ReasonCount, Segment, Snapshot, Stage};
+use kindred_health::snapshot::{Anomaly, Baseline, IncidentNotice, Snapshot};
 use kindred_health::sources::Sources;
 use kindred_wire::routing::health::{
     Arm, ArmTotals, HealthObserver as _, HealthReply, HealthRequest, Period, TicketNote,
@@ -202,7 +202,6 @@ impl ClusterHealth {
         let (replies, nodes_missing) = self.ask_all(HealthRequest { arms, ..Default::default() }).await;
         let mut counts = TrialCounts { nodes_missing, ..TrialCounts::default() };
         for reply in replies.into_values() {
-            counts.lacks_tickets |= reply.arms.iter().any(|totals| totals.counts.is_none());
             for (sum, totals) in [&mut counts.candidate, &mut counts.control].into_iter().zip(reply.arms) {
                 sum.add(&arm_counts(totals));
             }
@@ -242,11 +241,8 @@ fn merge_faults<'a>(replies: impl Iterator<Item = &'a mut HealthReply>) -> Vec<F
     merged
 }
 
-fn arm_counts(ArmTotals { linked, failures, counts, link_sources, platforms }: ArmTotals) -> ArmCounts {
-    // Release 0.2.0 does not say how many tickets were opened, nor at which stage one failed.
-    let failures = failures.iter().map(|(reason, count)| ReasonCount::new(Stage::Unknown, reason, *count)).collect();
-    let counts =
-        counts.map_or_else(|| Segment { opened: linked, linked, failures, ..Segment::default() }, Segment::from);
+fn arm_counts(ArmTotals { counts, link_sources, platforms }: ArmTotals) -> ArmCounts {
+    let counts = counts.unwrap_or_default().into();
     let platforms = platforms.into_iter().map(|(name, counts)| (name, counts.into())).collect();
     ArmCounts { counts, link_sources: Sources(link_sources), platforms }
 }

@@ -31,8 +31,6 @@ impl ArmCounts {
 pub struct TrialCounts {
     pub candidate: ArmCounts,
     pub control: ArmCounts,
-    /// Whether a node of release 0.2.0 took part. It counts no tickets, so the share of refusals is unknown.
-    pub lacks_tickets: bool,
     /// The nodes that did not answer. Their counts are missing from both arms.
     pub nodes_missing: Vec<String>,
 }

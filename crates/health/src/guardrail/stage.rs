@@ -84,7 +84,6 @@ pub fn assess(trial: &TrialCounts, plan: &StagePlan<'_>) -> Assessment {
     let by_platform = by_platform.map(|(name, it)| [it, trial.control.platforms.get(name).unwrap_or(&no_control)]);
     let busiest_links = link_sources.0.values().copied().max().unwrap_or_default();
     let refuses_most = !plan.selects_old_versions
-        && !trial.lacks_tickets
         && by_platform.chain([arms]).any(|arms| {
             let links = arms.map(|arm| arm.linked);
             is_most(refusals(arms[0], is_expected, set_aside), links, busiest_links, plan.percent)

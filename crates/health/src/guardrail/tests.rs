@@ -202,13 +202,13 @@ fn expected_refusals_are_shown_and_capped() {
 }
 
 #[test]
-fn refusals_are_not_capped_while_a_node_counts_no_tickets() {
+fn expected_refusals_of_every_ticket_are_a_breach() {
     let failures = vec![ReasonCount::new(Stage::Open, "CLIENT_OUTDATED", 50)];
     let candidate = ArmCounts { counts: Segment { failures, ..Segment::default() }, ..ArmCounts::default() };
     let expected_reasons = &["CLIENT_OUTDATED".to_owned()];
     let plan = StagePlan { percent: 50, stages: 1, expected_reasons, selects_old_versions: false };
-    let trial = |lacks_tickets| TrialCounts { candidate: candidate.clone(), lacks_tickets, ..TrialCounts::default() };
-    assert_eq!([false, true].map(|lacks| assess(&trial(lacks), &plan).breach), [Some(Breach::Refusals), None]);
+    let trial = TrialCounts { candidate, ..TrialCounts::default() };
+    assert_eq!(assess(&trial, &plan).breach, Some(Breach::Refusals));
 }
 
 #[test]

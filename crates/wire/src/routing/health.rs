@@ -174,14 +174,9 @@ pub struct Arm {
     pub is_candidate: bool,
 }
 
-/// The outcomes of the link attempts in one arm of a rollout.
+/// The outcomes of the link attempts in one arm of a rollout. Tags 1 and 2 are reserved.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ArmTotals {
-    #[prost(uint64, tag = "1")]
-    pub linked: u64,
-    #[prost(btree_map = "string, uint64", tag = "2")]
-    pub failures: BTreeMap<String, u64>,
-    /// All outcomes. Release 0.2.0 sends only the two fields above.
     #[prost(message, optional, tag = "3")]
     pub counts: Option<Segment>,
     #[prost(btree_map = "fixed32, uint64", tag = "4")]

@@ -10,7 +10,6 @@ use kindred_core::model::Device;
 use kindred_health::faults::Fault;
 use kindred_health::guardrail::{ArmCounts, TrialLedger};
 use kindred_health::limits::{REPEAT_MS, RETRY_GRACE_MS};
-use kindred_health::outcome::Outcome;
 use kindred_health::recorder::retries::{LatestValues, RecentKeys};
 use kindred_health::recorder::{Observation, Recorder, SegmentKey, UNKNOWN};
 use kindred_health::snapshot::{Anomaly, Cohort, Marker, OperatorAction, SessionCount, Snapshot, Stage};
@@ -205,12 +204,8 @@ impl Counts {
     pub(in crate::health) fn arm_totals(&self, arm: &Arm) -> ArmTotals {
         let ArmCounts { counts, link_sources, platforms } =
             self.trials.lock().counts(self.now_ms(), (arm.rollout, arm.stage, arm.is_candidate));
-        let mut totals = ArmTotals { linked: counts.linked, link_sources: link_sources.0, ..ArmTotals::default() };
-        for failure in Outcome::LinkFailed.reasons(&counts) {
-            *totals.failures.entry(failure.reason.clone()).or_default() += failure.count;
-        }
         let platforms = platforms.into_iter().map(|(name, counts)| (name, counts.into())).collect();
-        ArmTotals { counts: Some(counts.into()), platforms, ..totals }
+        ArmTotals { counts: Some(counts.into()), link_sources: link_sources.0, platforms }
     }
 
     /// The counts of each minute that has changed since the last call.
