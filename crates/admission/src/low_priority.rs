@@ -25,7 +25,10 @@ use tokio::time::Instant;
 use crate::config::Config;
 use crate::limits::LOW_PRIORITY_POLLS_PER_THREAD;
 
-/// A node's run queue for low-priority futures. Clones share it. The default value delays nothing.
+/// Batches of validations per round and worker thread. A value of 1 leaves all but one thread idle.
+const BATCHES_PER_THREAD: usize = 4;
+
+/// A run queue for low-priority futures. Clones share it. The default value delays nothing.
 #[derive(Clone, Default)]
 pub struct LowPriorityQueue(Option<Arc<Mutex<State>>>);
 
@@ -40,19 +43,34 @@ struct State {
 }
 
 impl LowPriorityQueue {
-    /// Sizes the rounds for the current runtime.
+    /// The queue of devices' calls and connections, with rounds sized for the current runtime.
     pub fn new(config: &Config) -> Self {
+        if config.enabled { Self::with_rounds(LOW_PRIORITY_POLLS_PER_THREAD) } else { Self::default() }
+    }
+
+    /// A queue for batches of validations, which must not wait behind pairings. It applies even without admission
+    /// control, because a few hundred ready batches would delay a heartbeat past the election timeout.
+    pub fn for_batches() -> Self {
+        Self::with_rounds(BATCHES_PER_THREAD)
+    }
+
+    fn with_rounds(polls_per_thread: usize) -> Self {
         let threads = Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
-        let polls = LOW_PRIORITY_POLLS_PER_THREAD * threads;
+        let polls = polls_per_thread * threads;
         let waiting = BTreeMap::new();
         let state = State { polls_per_round: polls, polls_left: polls, waiting, next_id: 0, has_dispatcher: false };
-        Self(config.enabled.then(|| Arc::new(Mutex::new(state))))
+        Self(Some(Arc::new(Mutex::new(state))))
     }
 
     /// How long the first future in the queue has waited, which shows a shortage of processor time.
     pub fn delay(&self) -> Duration {
         let since = self.0.as_ref().and_then(|state| state.lock().waiting.values().next().map(|(_, since)| *since));
         since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    /// Waits for one turn. Nothing is held afterwards, so a caller that then waits for a lost region blocks no others.
+    pub async fn wait_turn(&self) {
+        self.run_unless(std::future::ready(()), || false).await;
     }
 
     /// Runs `future` at low priority: each of its polls waits for a turn.
@@ -192,6 +210,25 @@ mod tests {
         assert!(polls <= 3 * ROUND, "{polls}");
         let disabled = LowPriorityQueue::new(&Config { enabled: false, ..Config::default() });
         assert_eq!(polls_during_urgent_chain(disabled).await, HOPS * BACKLOG);
+    }
+
+    #[tokio::test]
+    async fn a_later_task_overtakes_waiting_batches() {
+        let queue = LowPriorityQueue::for_batches();
+        let passed = Arc::new(AtomicUsize::new(0));
+        let mut tasks = JoinSet::new();
+        for _ in 0..1_000 {
+            let queue = queue.clone();
+            let passed = passed.clone();
+            tasks.spawn(async move {
+                queue.wait_turn().await;
+                passed.fetch_add(1, Ordering::Relaxed);
+            });
+        }
+        tasks.join_next().await;
+        let before = tokio::spawn(async move { passed.load(Ordering::Relaxed) }).await;
+        assert!(matches!(before, Ok(1..20)), "{before:?}");
+        assert_eq!(tasks.join_all().await.len(), 999);
     }
 
     #[tokio::test]

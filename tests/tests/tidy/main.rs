@@ -23,7 +23,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("wire", "core"),
     ("store", "core"),
     ("rocks", "store"),
-    ("replica", "core wire store"),
+    ("replica", "core wire store admission"),
     ("admission", ""),
     ("health", "wire"),
     ("http", "wire"),

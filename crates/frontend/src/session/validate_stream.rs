@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use kindred_admission::LowPriorityQueue;
 use kindred_core::id::{AccountId, SessionId, ShardId};
 use kindred_core::limits::SESSIONS_PER_QUERY_MAX;
 use kindred_core::state_machine::query::{Answer, Query, SessionStatusSummary};
@@ -12,7 +13,6 @@ use kindred_wire::convert;
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
 use kindred_wire::reason::Reason;
-use kindred_wire::routing::bulk_throttle::BulkThrottle;
 use kindred_wire::shards::{Consistency, ReadResult};
 use kindred_wire::status::Failure;
 use tonic::{Status, Streaming};
@@ -49,7 +49,7 @@ pub(super) struct BatchValidator {
     suspensions: Arc<Suspensions>,
     activity: Arc<ActivityReporter>,
     validator: Validator,
-    throttle: BulkThrottle,
+    throttle: LowPriorityQueue,
 }
 
 impl BatchValidator {
@@ -60,7 +60,7 @@ impl BatchValidator {
             suspensions: shared.suspensions.clone(),
             activity: shared.activity.clone(),
             validator: Validator::new(shared),
-            throttle: BulkThrottle::default(),
+            throttle: LowPriorityQueue::for_batches(),
         }
     }
 

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use kindred_admission::LowPriorityQueue;
 use kindred_core::cluster::membership;
 use kindred_core::crypto::ticket_keys::TicketKeys;
 use kindred_core::env::Env;
@@ -27,7 +28,6 @@ use kindred_core::state_machine::command::{Command, Invocation, Submission};
 use kindred_core::state_machine::outcome::CommitResult;
 use kindred_core::state_machine::query::{Answer, Query, answer};
 use kindred_core::state_machine::state::{Key, ReadError, Record};
-use kindred_wire::routing::bulk_throttle::BulkThrottle;
 use kindred_wire::shards::{ReadResult, ShardError};
 use kindred_wire::trace::Span;
 use openraft::async_runtime::WatchReceiver as _;
@@ -75,7 +75,7 @@ pub struct Replica {
     stepping_down: AtomicBool,
     /// Throttles bulk session reads, since one ReadIndex round wakes all waiters at once. They could delay
     /// heartbeats for long enough to cause an election.
-    bulk_throttle: BulkThrottle,
+    batch_queue: LowPriorityQueue,
     cluster: ClusterId,
     keyring: Arc<Keyring>,
     identity: Arc<Identity>,
@@ -135,7 +135,7 @@ impl Replica {
             join_queue: JoinQueue::default(),
             home: parts.home,
             stepping_down: AtomicBool::new(false),
-            bulk_throttle: BulkThrottle::default(),
+            batch_queue: LowPriorityQueue::for_batches(),
             cluster: parts.cluster,
             keyring: parts.keyring,
             identity: parts.identity,
@@ -362,7 +362,7 @@ impl Replica {
         span.set_variant("kindred.query", query);
         self.read_index().await.inspect_err(|error| error.record(&span))?;
         if matches!(query, Query::Sessions(_)) {
-            self.bulk_throttle.wait_turn().await;
+            self.batch_queue.wait_turn().await;
         }
         let observed = self.run_query(query, 0)?;
         if matches!(&observed.answer, Answer::Ticket(Some(ticket)) if ticket.is_keyless) {

@@ -1,6 +1,5 @@
-//! Request routing shared by frontends and replicas: home regions, revocation subscribers, bulk reads and health.
+//! Request routing shared by frontends and replicas: home regions, revocation subscribers and health.
 
 pub mod account_routing;
-pub mod bulk_throttle;
 pub mod health;
 pub mod subscribers;
