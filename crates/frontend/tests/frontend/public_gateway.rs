@@ -219,7 +219,7 @@ impl Net for LoadBalancer {
     }
 }
 
-/// A node of release 0.3.0 on which no watch ever starts. It passes on the requests that it receives.
+/// A node on which no watch ever starts. It passes on the requests that it receives.
 struct StuckNode(mpsc::UnboundedSender<MultiplexRequest>);
 
 #[tonic::async_trait]
@@ -227,17 +227,17 @@ impl Watches for StuckNode {
     type MultiplexStream = BoxStream<'static, Result<MultiplexReply, Status>>;
     type RelayStream = BoxStream<'static, Result<RelayReply, Status>>;
 
-    async fn relay(&self, _: Request<Streaming<RelayRequest>>) -> Result<Response<Self::RelayStream>, Status> {
-        Err(Status::unimplemented("no such method"))
-    }
-
     async fn multiplex(
         &self,
-        request: Request<Streaming<MultiplexRequest>>,
+        _: Request<Streaming<MultiplexRequest>>,
     ) -> Result<Response<Self::MultiplexStream>, Status> {
+        Err(Status::unimplemented("the gateway calls only Relay"))
+    }
+
+    async fn relay(&self, request: Request<Streaming<RelayRequest>>) -> Result<Response<Self::RelayStream>, Status> {
         let received = self.0.clone();
         let replies = request.into_inner().try_filter_map(move |request| {
-            _ = received.unbounded_send(request);
+            _ = received.unbounded_send(request.watch.unwrap());
             std::future::ready(Ok(None))
         });
         Ok(Response::new(replies.boxed()))

@@ -53,11 +53,14 @@ impl Caller {
 
     pub(crate) fn require_live_in(&self, account: &[u8]) -> Result<(), Status> {
         if self.claims.account.as_bytes() != account {
-            let why = "the token is for another account; a device may read only its own";
-            return Err(not_allowed(GatewayRefusal::Token, why));
+            return Err(other_account());
         }
         self.denial.clone().map_or(Ok(()), Err)
     }
+}
+
+pub(crate) fn other_account() -> Status {
+    not_allowed(GatewayRefusal::Token, "the token is for another account; a device may read only its own")
 }
 
 /// A call's token, which the cluster has yet to validate, and its verified proof.

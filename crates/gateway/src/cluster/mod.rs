@@ -24,7 +24,7 @@ use kindred_wire::net::{Net, channel};
 use kindred_wire::nonce;
 use kindred_wire::reason::Reason;
 use kindred_wire::resend::resend_if_unsent;
-use kindred_wire::status::{self, Failure, SCOPE, WHY};
+use kindred_wire::status::{self, Failure, SCOPE, WHY, causes, root_cause};
 use kindred_wire::tls::Expiry;
 use kindred_wire::trace::{self, Span};
 use parking_lot::Mutex;
@@ -138,7 +138,7 @@ impl Cluster {
         let call = self.with_failover(nodes, method, |node| async move {
             let result = node.call(method, message, metadata).await;
             let credit = match &result {
-                // A node of an earlier release states none.
+                // A node without admission control states none.
                 Ok(response) => credit_of(response.metadata()).or(Some(Credit::Unlimited)),
                 Err(error) => credit_of(error.metadata()),
             };
@@ -154,20 +154,21 @@ impl Cluster {
         Ok(response)
     }
 
-    /// Like [`Self::call`], for a stream. With `multiplexed`, which is the same request, it shares one if it can.
+    /// Like [`Self::call`], for a watch that needs a stream of its own.
     pub(crate) async fn watch(
         &self,
         method: &Method,
         message: Bytes,
         metadata: MetadataMap,
-        multiplexed: Option<WatchStart>,
     ) -> Result<Response<Events>, Status> {
-        let message = &message;
-        let metadata = &metadata;
-        let multiplexed = multiplexed.as_ref();
         let nodes = self.best_first();
-        let watch = |node| Node::watch(node, method, message, metadata, multiplexed);
-        Box::pin(self.with_failover(&nodes, method, watch)).await
+        Box::pin(self.with_failover(&nodes, method, |node| node.watch(method, &message, &metadata))).await
+    }
+
+    /// Like [`Self::watch`], on a stream that many watches share.
+    pub(crate) async fn watch_shared(&self, method: &Method, start: WatchStart) -> Result<Response<Events>, Status> {
+        let nodes = self.best_first();
+        Box::pin(self.with_failover(&nodes, method, |node| node.watches.watch(&start))).await
     }
 
     async fn with_failover<'a, T, F: Future<Output = Result<T, Status>>>(
@@ -276,7 +277,7 @@ impl Cluster {
 
 impl Node {
     fn new(net: &Arc<dyn Net>, address: &str, connections_max: usize) -> Result<Self, Error> {
-        // A node that multiplexes leaves the pool for watches nearly empty, so its streams use that share.
+        // Few watches need a stream of their own, so the shared streams use the same half of the open files.
         let quarter = connections_max / 4;
         channel(net.clone(), address).map_err(|_| Error::Address(address.to_owned()))?;
         let urgent_net = MonitoredNet::new(net, Priority::Urgent);
@@ -300,18 +301,12 @@ impl Node {
         method: &Method,
         message: &Bytes,
         metadata: &MetadataMap,
-        multiplexed: Option<&WatchStart>,
     ) -> Result<Response<Events>, Status> {
-        if let Some(start) = multiplexed
-            && let Some(result) = self.watches.watch(start).await
-        {
-            return result;
-        }
         if self.watch_connections.is_exhausted() {
             if !self.has_refused_watch.swap(true, Ordering::Relaxed) {
                 tracing::warn!(
                     node = %self.address,
-                    "no connection to the node has room for a watch; upgrade the node, or raise the limit on open files"
+                    "no connection to the node has room for a watch; raise the limit on open files"
                 );
             }
             let why = "the gateway has no room for another stream to a node; keep the credentials and try again";
@@ -407,15 +402,7 @@ fn is_node_overloaded(error: &Status) -> bool {
     !is_storm && status::metadata(error).get(SCOPE).is_none_or(|scope| scope == Scope::Node.name())
 }
 
-fn causes(status: &Status) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
-    std::iter::successors(std::error::Error::source(status), |error| error.source())
-}
-
 /// Whether the call failed before there was a connection to send it on.
 fn is_connect_error(status: &Status) -> bool {
     causes(status).any(|error| error.is::<tonic::ConnectError>())
-}
-
-fn root_cause(status: &Status) -> String {
-    causes(status).last().map_or_else(|| status.message().to_owned(), ToString::to_string)
 }

@@ -1,5 +1,4 @@
-//! Carries the watches at one node on a few `Watches/Relay` streams, and writes their heartbeats. A node of release
-//! 0.3.0 gets `Watches/Multiplex` streams, and writes the heartbeats itself.
+//! Carries the watches at one node on a few `Watches/Relay` streams, and writes their heartbeats.
 //!
 //! **Invariant:** reading a stream never waits for a client, and every watch learns when its stream ends.
 
@@ -8,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::StreamExt as _;
 use futures::channel::{mpsc, oneshot};
-use futures::{StreamExt as _, TryStreamExt as _};
 use http::HeaderMap;
 use kindred_wire::calls::MULTIPLEXED_WATCHES_MAX;
 use kindred_wire::heartbeats::{HEARTBEAT_MS, Heartbeats};
@@ -26,7 +25,7 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
-use tonic::{Code, Response, Status};
+use tonic::{Response, Status};
 
 use super::buffer::{Buffer, Events, Interruption};
 use super::unavailable;
@@ -39,8 +38,6 @@ const AGE_MAX: Duration = Duration::from_secs(10 * 60);
 const UNAVAILABLE_AGE_MAX: Duration = Duration::from_secs(5);
 /// An open stream would delay its node's shutdown, so it is closed after this long without a watch.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a node that lacks a method is not asked again. Only its first refusal is logged.
-const UNSUPPORTED_FOR: Duration = Duration::from_secs(60);
 /// A stream is stale if its node has reported no fresh shard on it for this long.
 const STALE_AFTER: Duration = Duration::from_secs(2);
 
@@ -48,8 +45,7 @@ const STALE_AFTER: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub(crate) struct WatchStart {
     pub(crate) action: Action,
-    /// If not empty, the node validates it first, and the response has the [`ValidateReply`] as an extension. A
-    /// response without one means that the node cannot do that, and has started no watch.
+    /// If not empty, the node validates it first, and the response has the [`ValidateReply`] as an extension.
     pub(crate) token: String,
     pub(crate) holder: Bytes,
 }
@@ -60,12 +56,6 @@ impl From<Action> for WatchStart {
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Protocol {
-    Relay,
-    Multiplex,
-}
-
 pub(super) struct Multiplexer {
     net: Arc<dyn Net>,
     address: String,
@@ -73,12 +63,10 @@ pub(super) struct Multiplexer {
     streams_max: usize,
     /// Oldest first.
     streams: Mutex<Vec<Arc<Stream>>>,
-    unsupported_until: Mutex<BTreeMap<Protocol, Instant>>,
 }
 
 /// One call, on a connection of its own.
 struct Stream {
-    protocol: Protocol,
     opened: Instant,
     watches: Mutex<Watches>,
 }
@@ -116,23 +104,18 @@ struct Registration {
 
 impl Multiplexer {
     pub(super) fn new(net: Arc<dyn Net>, address: String, streams_max: usize) -> Self {
-        Self { net, address, streams_max, streams: Mutex::default(), unsupported_until: Mutex::default() }
+        Self { net, address, streams_max, streams: Mutex::default() }
     }
 
-    /// Starts a watch. Returns `None` if the node is of a release without multiplexing.
-    pub(super) async fn watch(&self, request: &WatchStart) -> Option<Result<Response<Events>, Status>> {
+    pub(super) async fn watch(&self, request: &WatchStart) -> Result<Response<Events>, Status> {
+        let no_stream = || unavailable("the gateway cannot open a stream to a node");
         let mut may_retry = true;
         loop {
-            let protocol = self.best_protocol();
-            if protocol != Some(Protocol::Relay) && !request.token.is_empty() {
-                return Some(Ok(Response::new(futures::stream::empty().boxed())));
-            }
-            let protocol = protocol?;
             let (started, start) = oneshot::channel();
             let (buffer, events) = Buffer::new();
             let watch = Watch { started: Some(started), validation: None, buffer };
-            let registration = self.register(protocol, request.clone(), watch)?;
-            match start.await.ok()? {
+            let registration = self.register(request.clone(), watch).ok_or_else(no_stream)?;
+            match start.await.map_err(|_| no_stream())? {
                 Start::Accepted(next_nonce, validation) => {
                     let events = events.inspect(move |_| {
                         let _kept = &registration;
@@ -141,28 +124,23 @@ impl Multiplexer {
                     if let Some(validation) = validation {
                         response.extensions_mut().insert(*validation);
                     }
-                    return Some(Ok(response));
+                    return Ok(response);
                 }
-                Start::Refused(status) => return Some(Err(status)),
-                Start::StreamFailed(status)
-                    if status.code() == Code::Unimplemented || Reason::of(&status).is_some() =>
-                {
-                    self.record_unsupported(protocol, &status);
-                }
+                Start::Refused(status) => return Err(status),
                 // The node may only have closed an old connection.
                 Start::StreamFailed(_) if registration.id > 1 && std::mem::take(&mut may_retry) => {}
-                Start::StreamFailed(status) => return Some(Err(status)),
+                Start::StreamFailed(status) => return Err(stream_failure(status)),
             }
         }
     }
 
     /// Makes the watches leave a node that is cut off from its peers, as if their connections were lost.
     ///
-    /// Behind a load balancer, a stream may lead to another node than the health check, so only stale ones end. Those
-    /// of release 0.3.0 report no freshness, and stay. So do later streams, whose watches no other node has accepted.
+    /// Behind a load balancer, a stream may lead to another node than the health check, so only stale ones end.
+    /// Later streams stay too, because no other node has accepted their watches.
     pub(super) fn end_stale_streams(&self, opened_before: Instant) {
         let streams = self.streams.lock();
-        for stream in streams.iter().filter(|it| it.protocol == Protocol::Relay && it.opened < opened_before) {
+        for stream in streams.iter().filter(|it| it.opened < opened_before) {
             let mut watches = stream.watches.lock();
             if watches.requests.is_closed() || watches.fresh_at.is_some_and(|at| at.elapsed() < STALE_AFTER) {
                 continue;
@@ -177,37 +155,11 @@ impl Multiplexer {
         }
     }
 
-    fn best_protocol(&self) -> Option<Protocol> {
-        let unsupported_until = self.unsupported_until.lock();
-        let may_work = |protocol: &Protocol| unsupported_until.get(protocol).is_none_or(|at| Instant::now() >= *at);
-        [Protocol::Relay, Protocol::Multiplex].into_iter().find(may_work)
-    }
-
-    fn record_unsupported(&self, protocol: Protocol, refusal: &Status) {
-        if self.unsupported_until.lock().insert(protocol, Instant::now() + UNSUPPORTED_FOR).is_some() {
-            return;
-        }
-        match protocol {
-            Protocol::Relay => tracing::info!(
-                node = %self.address,
-                error = refusal.message(),
-                "node cannot leave heartbeats to the gateway, so its watches cost more; upgrade the node"
-            ),
-            Protocol::Multiplex => tracing::warn!(
-                node = %self.address,
-                error = refusal.message(),
-                "node cannot multiplex watches, so each costs a stream and a validation at every heartbeat; upgrade \
-                 the node"
-            ),
-        }
-    }
-
-    fn register(&self, protocol: Protocol, start: WatchStart, watch: Watch) -> Option<Registration> {
+    fn register(&self, start: WatchStart, watch: Watch) -> Option<Registration> {
         let mut streams = self.streams.lock();
         streams.retain(|stream| !stream.watches.lock().requests.is_closed());
         let too_old = streams.iter().rev().filter(|_| streams.len() >= self.streams_max);
-        let candidates = streams.iter().filter(|stream| stream.takes_watches()).chain(too_old);
-        for stream in candidates.filter(|stream| stream.protocol == protocol) {
+        for stream in streams.iter().filter(|stream| stream.takes_watches()).chain(too_old) {
             let mut watches = stream.watches.lock();
             if !watches.requests.is_closed() && watches.open.len() < MULTIPLEXED_WATCHES_MAX {
                 return Some(Registration { stream: stream.clone(), id: watches.start(start, watch) });
@@ -217,7 +169,7 @@ impl Multiplexer {
         let (requests, queued) = mpsc::unbounded();
         let mut watches = Watches::new(requests);
         let id = watches.start(start, watch);
-        let stream = Arc::new(Stream { protocol, opened: Instant::now(), watches: Mutex::new(watches) });
+        let stream = Arc::new(Stream { opened: Instant::now(), watches: Mutex::new(watches) });
         tokio::spawn(stream.clone().run(connection, queued));
         streams.push(stream.clone());
         Some(Registration { stream, id })
@@ -244,15 +196,8 @@ impl Stream {
         connection: Channel,
         requests: mpsc::UnboundedReceiver<pb::RelayRequest>,
     ) -> Result<(), Status> {
-        let mut client = WatchesClient::new(connection);
-        let mut replies = match self.protocol {
-            Protocol::Relay => client.relay(requests).await?.into_inner().boxed(),
-            Protocol::Multiplex => {
-                let replies = client.multiplex(requests.map(without_token)).await?.into_inner();
-                replies.map_ok(|reply| pb::RelayReply { events: reply.events, ..Default::default() }).boxed()
-            }
-        };
-        while let Some(reply) = replies.try_next().await? {
+        let mut replies = WatchesClient::new(connection).relay(requests).await?.into_inner();
+        while let Some(reply) = replies.message().await? {
             self.watches.lock().apply(reply);
         }
         Ok(())
@@ -270,8 +215,14 @@ impl Stream {
     }
 }
 
-fn without_token(request: pb::RelayRequest) -> pb::MultiplexRequest {
-    request.watch.unwrap_or_default()
+/// A node's refusal of the whole stream says nothing about one watch, so its client may try again.
+fn stream_failure(status: Status) -> Status {
+    match Reason::of(&status) {
+        Some(reason) => {
+            unavailable(&format!("the node refused the gateway's stream of watches with {}", reason.name()))
+        }
+        None => status,
+    }
 }
 
 impl Watches {
@@ -381,8 +332,7 @@ mod tests {
         let multiplexer = Multiplexer::new(Arc::new(kindred_wire::net::Tcp), "127.0.0.1:0".to_owned(), 2);
         let registrations = [(); 4].map(|()| {
             let watch = Watch { started: None, validation: None, buffer: Buffer::new().0 };
-            let registration =
-                multiplexer.register(Protocol::Relay, Action::Account(Default::default()).into(), watch).unwrap();
+            let registration = multiplexer.register(Action::Account(Default::default()).into(), watch).unwrap();
             registration.stream.watches.lock().age_max = Duration::ZERO;
             registration
         });
@@ -390,20 +340,15 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_stale_relay_streams_that_predate_the_suspicion_leave_their_node() {
+    async fn only_stale_streams_that_predate_the_suspicion_leave_their_node() {
         let report = |shards| pb::RelayReply {
             freshness: Some(pb::WatchFreshness { shards, ..Default::default() }),
             ..Default::default()
         };
-        for (protocol, is_earlier, is_fresh, ends) in [
-            (Protocol::Relay, true, false, true),
-            (Protocol::Relay, true, true, false),
-            (Protocol::Relay, false, false, false),
-            (Protocol::Multiplex, true, false, false),
-        ] {
+        for (is_earlier, is_fresh, ends) in [(true, false, true), (true, true, false), (false, false, false)] {
             let (requests, _queued) = mpsc::unbounded();
             let opened = Instant::now();
-            let stream = Arc::new(Stream { protocol, opened, watches: Mutex::new(Watches::new(requests)) });
+            let stream = Arc::new(Stream { opened, watches: Mutex::new(Watches::new(requests)) });
             stream.watches.lock().apply(report(vec![pb::FreshShard::default()]));
             sleep(STALE_AFTER).await;
             stream.watches.lock().apply(report(Vec::from_iter(is_fresh.then(pb::FreshShard::default))));
@@ -418,7 +363,7 @@ mod tests {
     async fn a_stream_soon_takes_no_watches_once_its_node_cannot_reach_a_shard() {
         let (requests, _queued) = mpsc::unbounded();
         let watches = Mutex::new(Watches::new(requests));
-        let stream = Stream { protocol: Protocol::Relay, opened: Instant::now(), watches };
+        let stream = Stream { opened: Instant::now(), watches };
         sleep(UNAVAILABLE_AGE_MAX).await;
         for (reason, takes_watches) in [(Reason::AccountNotFound, true), (Reason::ShardUnavailable, false)] {
             let watch = Watch { started: None, validation: None, buffer: Buffer::new().0 };

@@ -16,7 +16,6 @@ use kindred_wire::reason::Reason;
 use kindred_wire::status::Failure;
 use kindred_wire::token::{Claims, unverified_kid};
 use tokio::time::{sleep, timeout};
-use tonic::metadata::MetadataMap;
 use tonic::{Response, Status};
 
 use super::methods::Method;
@@ -25,8 +24,8 @@ use super::watch::STREAM_MS_HEADER;
 use super::{Call, CallResult, decode_reply, encode};
 use crate::State;
 use crate::auth::session::{self, Caller, Credentials};
-use crate::cluster::WatchStart;
 use crate::cluster::buffer::{self, Events, Interruption};
+use crate::cluster::{WatchStart, unavailable};
 use crate::quota::Holder;
 
 /// How long a watch tries to continue on another connection before its client must reconnect.
@@ -41,17 +40,16 @@ impl Call {
         request: pb::WatchAccountRequest,
     ) -> CallResult {
         let (caller, events) = self.authenticate_and_start(credentials, &request).await?;
-        caller.require_live_in(&request.account)?;
         // A watch from a later version could skip an unlink of the caller that commits after its validation.
         if request.from_set_version > caller.set_version {
             return Err(Failure::new(Reason::SetVersionConflict).with("current", caller.set_version).into());
         }
         let session = caller.claims.session;
-        let mut watch = Box::new(AccountWatch {
+        let watch = Box::new(AccountWatch {
             state: self.state.clone(),
             method: self.method,
             caller,
-            events: stream::empty().boxed(),
+            events,
             set_version: request.from_set_version,
             record_version: 0,
             client_record_version: request.from_record_version,
@@ -61,10 +59,6 @@ impl Call {
             is_locked: false,
         });
         let open = async move {
-            match events {
-                Some(events) => watch.events = events,
-                None => watch.open(self.metadata()?).await?,
-            }
             self.state.counts.watch(self.user(), session, self.headers.contains_key(STREAM_MS_HEADER));
             let replies = stream::try_unfold(watch, |mut watch| async move {
                 Ok::<_, Status>(watch.next().await?.map(|reply| (reply, watch)))
@@ -74,23 +68,23 @@ impl Call {
         self.open_stream(Holder::Session(session), open).await
     }
 
-    /// Does both in one call to the cluster. If the node cannot, or the account is not the token's, only authenticates.
+    /// Does both in one call to the cluster. Fails unless the caller is live in the watched account.
     async fn authenticate_and_start(
         &self,
         credentials: Credentials<'_>,
         request: &pb::WatchAccountRequest,
-    ) -> Result<(Caller, Option<Events>), Status> {
-        if credentials.claims.account.as_bytes() == &request.account[..] {
-            let action = Action::Account(start(credentials.token, &credentials.claims, request.from_set_version, 0));
-            let start = WatchStart { action, token: credentials.token.to_owned(), holder: credentials.holder() };
-            // Such a start never gets a stream of its own, so it needs no message.
-            let started = self.state.cluster.watch(self.method, bytes::Bytes::new(), self.metadata()?, Some(start));
-            let (_, events, mut extensions) = started.await?.into_parts();
-            if let Some(validation) = extensions.remove() {
-                return Ok((credentials.into_caller(validation)?, Some(events)));
-            }
+    ) -> Result<(Caller, Events), Status> {
+        if credentials.claims.account.as_bytes() != &request.account[..] {
+            credentials.authenticate().await?;
+            return Err(session::other_account());
         }
-        Ok((credentials.authenticate().await?, None))
+        let action = Action::Account(start(credentials.token, &credentials.claims, request.from_set_version, 0));
+        let start = WatchStart { action, token: credentials.token.to_owned(), holder: credentials.holder() };
+        let (_, events, mut extensions) = self.state.cluster.watch_shared(self.method, start).await?.into_parts();
+        let validation = extensions.remove().ok_or_else(|| unavailable("the node sent no verdict on the token"))?;
+        let caller = credentials.into_caller(validation)?;
+        caller.require_live_in(&request.account)?;
+        Ok((caller, events))
     }
 }
 
@@ -120,15 +114,13 @@ struct AccountWatch {
 }
 
 impl AccountWatch {
-    async fn open(&mut self, metadata: MetadataMap) -> Result<(), Status> {
+    async fn open(&mut self) -> Result<(), Status> {
         let start = StartAccountWatch {
             known_set_version: self.caller.set_version,
             since_heartbeat_ms: self.state.env.clock.monotonic_ms().saturating_sub(self.heartbeat_at_ms),
             ..start(&self.caller.token, &self.caller.claims, self.set_version, self.record_version)
         };
-        let message = start.request.as_ref().map(encode).unwrap_or_default();
-        let multiplexed = Action::Account(start).into();
-        self.events = self.state.cluster.watch(self.method, message, metadata, Some(multiplexed)).await?.into_inner();
+        self.events = self.state.cluster.watch_shared(self.method, Action::Account(start).into()).await?.into_inner();
         Ok(())
     }
 
@@ -167,7 +159,7 @@ impl AccountWatch {
 
     async fn reopen(&mut self) -> Result<(), Status> {
         loop {
-            match self.open(MetadataMap::new()).await {
+            match self.open().await {
                 Err(error)
                     if Reason::of(&error) == Some(Reason::ShardUnavailable) && self.state.cluster.can_answer() => {}
                 result => return result,

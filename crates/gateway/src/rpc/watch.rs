@@ -34,11 +34,16 @@ fn planned_end(why: &str) -> Failure {
 }
 
 impl Call {
-    /// Opens a watch whose events the client gets unchanged. `multiplexed` is the same request for a shared stream.
-    pub(super) async fn relay_stream(&self, message: bytes::Bytes, multiplexed: Option<Action>) -> CallResult {
+    /// Opens a watch whose events the client gets unchanged. `shared` is the same request for a shared stream.
+    pub(super) async fn relay_stream(&self, message: bytes::Bytes, shared: Option<Action>) -> CallResult {
         let unchanged = |events: Events| -> BoxStream<'static, _> { events.map(|event| Ok(event?.reply)).boxed() };
-        let multiplexed = multiplexed.map(Into::into);
-        let watch = async { self.state.cluster.watch(self.method, message, self.metadata()?, multiplexed).await };
+        let cluster = &self.state.cluster;
+        let watch = async {
+            match shared {
+                Some(action) => cluster.watch_shared(self.method, action.into()).await,
+                None => cluster.watch(self.method, message, self.metadata()?).await,
+            }
+        };
         self.open_stream(Holder::address(self.client), async { Ok(watch.await?.map(unchanged)) }).await
     }
 

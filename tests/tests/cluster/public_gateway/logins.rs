@@ -3,17 +3,20 @@
 use std::sync::Arc;
 
 use http::HeaderMap;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::service::TowerToHyperService;
 use jsonwebtoken::get_current_timestamp;
 use kindred_client::Operator;
 use kindred_tests::run_test;
 use kindred_wire::caller::{LOGIN_AGE_METADATA, LOGIN_UNDATED_METADATA};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
+use tokio::net::TcpListener;
+use tower::ServiceExt as _;
 
 use super::browser::refusal;
 use super::ownership::{INVALID, PROVIDER, SigningKey, id, recover, register};
 use super::site::Site;
-use super::watches::relay;
 
 /// One kind of token. The claims are those in the provider's documentation, without the user's profile.
 struct Shape {
@@ -141,6 +144,25 @@ struct Observed {
     latest: Arc<Mutex<HeaderMap>>,
 }
 
+/// Relays calls to a plaintext `node`, and shows the path and headers of each to `observe`. Returns its address.
+async fn relay(node: &str, observe: impl Fn(&str, &HeaderMap) + Clone + Send + 'static) -> String {
+    let channel = kindred_wire::net::channel(Arc::new(kindred_wire::net::Tcp), node).unwrap();
+    let service = tower::service_fn(move |request: http::Request<hyper::body::Incoming>| {
+        observe(request.uri().path(), request.headers());
+        channel.clone().oneshot(request.map(tonic::body::Body::new))
+    });
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let io = TokioIo::new(stream);
+            let service = TowerToHyperService::new(service.clone());
+            tokio::spawn(hyper::server::conn::http2::Builder::new(TokioExecutor::new()).serve_connection(io, service));
+        }
+    });
+    address
+}
+
 impl Observed {
     async fn start() -> Self {
         let site = Site::start_unprotected().await;
@@ -152,7 +174,6 @@ impl Observed {
             if path.ends_with("/Register") || path.ends_with("/StartRecovery") {
                 kept.lock().clone_from(headers);
             }
-            true
         });
         Self { address: address.await, site, key, latest }
     }

@@ -1,8 +1,6 @@
 //! The gateway carries its watches on one stream, and validates no token while nothing changes.
 
-use futures::future::{join_all, ready};
-use hyper_util::rt::{TokioExecutor, TokioIo};
-use hyper_util::service::TowerToHyperService;
+use futures::future::join_all;
 use kindred_client::LinkedDevice;
 use kindred_tests::http::{get, metric};
 use kindred_tests::run_test;
@@ -12,18 +10,14 @@ use kindred_wire::pb::pairing::v1::pairing_client::PairingClient;
 use kindred_wire::pb::session::v1::session_client::SessionClient;
 use kindred_wire::pb::session::v1::watch_account_reply::Event;
 use kindred_wire::pb::session::v1::{WatchAccountReply, WatchAccountRequest};
-use tokio::net::TcpListener;
-use tonic::{Status, Streaming};
-use tower::ServiceExt as _;
+use tonic::Streaming;
 
 use super::browser::{refusal, until_error};
 use super::site::Site;
 use crate::support::wait_for;
 
-const MULTIPLEX: &str = "kindred.edge.v1.Watches/Multiplex";
 const RELAY: &str = "kindred.edge.v1.Watches/Relay";
 const VALIDATE: &str = "kindred.session.v1.Session/Validate";
-const FALLBACK: &str = "node cannot multiplex watches";
 
 /// How often gateways have called the node's `method`.
 async fn calls(site: &Site, method: &str) -> f64 {
@@ -40,13 +34,14 @@ async fn next_change(watch: &mut Streaming<WatchAccountReply>) -> u64 {
     }
 }
 
-/// Unlinks a new companion that watches the account.
+/// Unlinks a new companion that watches the account, and lets it try to watch again.
 async fn assert_sign_out_arrives(site: &Site, gateway: &super::site::Gateway, phone: &mut LinkedDevice) {
     let laptop = site.link(phone).await;
     let browser = gateway.browser().session(&laptop, &site.token(&laptop).await);
     let mut watch = browser.watch(phone, 1).await.unwrap();
     browser.client().unlink(phone, &laptop.session, site.users.request_id()).await.unwrap();
     assert_eq!(refusal(Err::<(), _>(until_error(&mut watch).await.1)), "SIGNED_OUT");
+    assert_eq!(refusal(browser.watch(phone, 1).await), "SIGNED_OUT");
 }
 
 #[tokio::test]
@@ -63,12 +58,11 @@ async fn watches_share_one_stream_to_the_node() {
         }
         assert_eq!(calls(&site, RELAY).await, 1.0);
         assert_eq!(calls(&site, VALIDATE).await, 0.0);
-        assert!(!gateway.log().contains(FALLBACK), "{}", gateway.log());
 
         // The node counts each watch as a call, also one that it refuses.
         let refused = PairingClient::new(browser.service()).watch_ticket(WatchTicketRequest::default()).await;
         assert_eq!(refusal(refused), "INVALID_REQUEST ticket");
-        assert_eq!(calls(&site, "kindred.session.v1.Session/WatchAccount").await, 11.0);
+        assert_eq!(calls(&site, "kindred.session.v1.Session/WatchAccount").await, 12.0);
         assert_eq!(calls(&site, "kindred.pairing.v1.Pairing/WatchTicket").await, 1.0);
     })
     .await;
@@ -114,70 +108,6 @@ async fn a_caller_that_asks_for_no_records_gets_none_but_loses_its_watch_with_it
         let (events, error) = until_error(&mut watch).await;
         assert_eq!(refusal(Err::<(), _>(error)), "PROOF_INVALID token");
         assert!(events.iter().all(|reply| matches!(reply.event, Some(Event::Heartbeat(_)))), "{events:?}");
-    })
-    .await;
-}
-
-/// Relays calls to a plaintext `node`, but lacks `methods`, as earlier releases do. Returns its address.
-async fn node_without(methods: &'static [&str], node: &str) -> String {
-    relay(node, |path, _| !methods.iter().any(|method| path.ends_with(method))).await
-}
-
-/// Relays the calls that `admits` accepts by their path and headers to a plaintext `node`. Returns its address.
-pub(super) async fn relay(
-    node: &str,
-    admits: impl Fn(&str, &http::HeaderMap) -> bool + Clone + Send + 'static,
-) -> String {
-    let channel = kindred_wire::net::channel(std::sync::Arc::new(kindred_wire::net::Tcp), node).unwrap();
-    let service = tower::service_fn(move |request: http::Request<hyper::body::Incoming>| {
-        match admits(request.uri().path(), request.headers()) {
-            true => futures::future::Either::Right(channel.clone().oneshot(request.map(tonic::body::Body::new))),
-            false => futures::future::Either::Left(ready(Ok(Status::unimplemented("no such method").into_http()))),
-        }
-    });
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    tokio::spawn(async move {
-        while let Ok((stream, _)) = listener.accept().await {
-            let io = TokioIo::new(stream);
-            let service = TowerToHyperService::new(service.clone());
-            tokio::spawn(hyper::server::conn::http2::Builder::new(TokioExecutor::new()).serve_connection(io, service));
-        }
-    });
-    address
-}
-
-#[tokio::test]
-async fn a_node_without_multiplexing_gets_one_call_per_watch() {
-    run_test(async {
-        let site = Site::start_unprotected().await;
-        let node = node_without(&[RELAY, MULTIPLEX], &site.node.gateway).await;
-        let gateway = site.gateway(&format!("--open-registration --address {node}")).await;
-        let mut phone = site.register("ann").await;
-        let browser = gateway.browser().session(&phone, &site.token(&phone).await);
-        let _watches = join_all((0..5).map(|_| async { browser.watch(&phone, 1).await.unwrap() })).await;
-        assert_sign_out_arrives(&site, &gateway, &mut phone).await;
-        gateway.wait_logged(FALLBACK).await;
-        assert_eq!(gateway.log().matches(FALLBACK).count(), 1, "{}", gateway.log());
-        assert!(!gateway.log().contains("node failed"), "{}", gateway.log());
-    })
-    .await;
-}
-
-#[tokio::test]
-async fn a_node_that_only_multiplexes_gets_a_validation_before_each_watch() {
-    run_test(async {
-        let site = Site::start_unprotected().await;
-        let node = node_without(&[RELAY], &site.node.gateway).await;
-        let gateway = site.gateway(&format!("--open-registration --address {node}")).await;
-        let mut phone = site.register("ann").await;
-        assert_sign_out_arrives(&site, &gateway, &mut phone).await;
-        let laptop = site.link(&mut phone).await;
-        let browser = gateway.browser().session(&laptop, &site.token(&laptop).await);
-        browser.client().unlink(&phone, &laptop.session, site.users.request_id()).await.unwrap();
-        assert_eq!(refusal(browser.watch(&phone, 1).await), "SIGNED_OUT");
-        gateway.wait_logged("node cannot leave heartbeats to the gateway").await;
-        assert!(!gateway.log().contains(FALLBACK) && !gateway.log().contains("node failed"), "{}", gateway.log());
     })
     .await;
 }
