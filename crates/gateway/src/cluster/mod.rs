@@ -7,7 +7,6 @@ pub(crate) mod buffer;
 mod hang;
 mod multiplex;
 pub(crate) mod pool;
-pub(crate) mod resumptions;
 pub(crate) mod sign_out_hints;
 
 use std::sync::Arc;

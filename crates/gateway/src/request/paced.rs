@@ -135,10 +135,15 @@ impl Context {
         turn: Result<Turn, Rejection>,
     ) -> Response {
         match turn {
-            Ok(turn) => self.state.quotas.reconnects.run(turn, self.serve(method, request)).await,
+            Ok(turn) => self.state.quotas.reconnects.run(turn, self.serve(method, request), has_succeeded).await,
             Err(why) => self.reject(&request.into_parts().0, why),
         }
     }
+}
+
+/// Only a failure has its status in the headers.
+pub(super) fn has_succeeded<B>(response: &http::Response<B>) -> bool {
+    !response.headers().contains_key(tonic::Status::GRPC_STATUS)
 }
 
 /// Whether a response is that of a watch that still waits for its turn.

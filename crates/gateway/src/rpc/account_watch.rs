@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
+use kindred_core::id::SessionId;
 use kindred_wire::convert::raw;
 use kindred_wire::pb::edge::v1::StartAccountWatch;
 use kindred_wire::pb::edge::v1::multiplex_request::Action;
@@ -16,6 +17,7 @@ use kindred_wire::reason::Reason;
 use kindred_wire::status::Failure;
 use kindred_wire::token::{Claims, unverified_kid};
 use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
 use tonic::{Response, Status};
 
 use super::methods::Method;
@@ -27,6 +29,7 @@ use crate::auth::session::{self, Caller, Credentials};
 use crate::cluster::buffer::{self, Events, Interruption};
 use crate::cluster::{WatchStart, unavailable};
 use crate::quota::Holder;
+use crate::request::pacer::{Priority, Turn};
 
 /// How long a watch tries to continue on another connection before its client must reconnect.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(10);
@@ -95,6 +98,14 @@ fn start(token: &str, claims: &Claims, from_set_version: u64, from_record_versio
     StartAccountWatch { request, token_key: unverified_kid(token).unwrap_or_default(), ..Default::default() }
 }
 
+/// Waits in a task of its own. hyper stops polling the watch of a client that does not read, and the watches behind it
+/// in the queue would then wait too.
+pub(crate) async fn resumption_turn(state: Arc<State>, session: SessionId) -> Result<Turn, Interruption> {
+    let turn =
+        async move { state.quotas.reconnects.turn(Priority::RESUMPTION, state.sign_out_hints.ended(session)).await };
+    AbortOnDropHandle::new(tokio::spawn(turn)).await.ok().and_then(Result::ok).ok_or(Interruption::ConnectionLost)
+}
+
 struct AccountWatch {
     state: Arc<State>,
     method: &'static Method,
@@ -152,8 +163,9 @@ impl AccountWatch {
     /// Continues on another connection, so that the loss of a node does not make its devices reconnect.
     async fn resume(&mut self) -> Result<(), Status> {
         let state = self.state.clone();
-        let signed_out = state.sign_out_hints.ended(self.caller.claims.session);
-        let resumed = state.resumptions.run(signed_out, move || timeout(RESUME_TIMEOUT, self.reopen())).await;
+        let turn = resumption_turn(state.clone(), self.caller.claims.session).await?;
+        let reopen = timeout(RESUME_TIMEOUT, self.reopen());
+        let resumed = state.quotas.reconnects.run(turn, reopen, |resumed| matches!(resumed, Ok(Ok(())))).await;
         resumed.unwrap_or_else(|_| Err(Interruption::ConnectionLost.into()))
     }
 

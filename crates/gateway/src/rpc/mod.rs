@@ -3,7 +3,7 @@
 //! **Invariant:** of the client's metadata, only its app and labels, its page's origin, the id of a confirmed incident
 //! and the version of a watched ticket reach a node, and its trace id if the gateway samples the call.
 
-mod account_watch;
+pub(crate) mod account_watch;
 pub(crate) mod codec;
 mod credit;
 mod metadata;

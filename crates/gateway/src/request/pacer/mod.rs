@@ -1,7 +1,7 @@
-//! Paces the calls of returning devices. They start in batches, which grow for as long as they build no queue. While a
-//! user waits for an unlink or a pairing, each batch is followed by a pause that is as long as the batch took. A limit
-//! on concurrency alone would use all the CPU that is left, here and on the nodes, and every hop of the user's call
-//! would then queue.
+//! Paces the calls of returning devices, and the watches that resume after the loss of their node. They start in
+//! batches, which grow for as long as they build no queue. While a user waits for an unlink or a pairing, each batch is
+//! followed by a pause that is as long as the batch took. A limit on concurrency alone would use all the CPU that is
+//! left, here and on the nodes, and every hop of the user's call would then queue.
 //!
 //! ```text
 //!   LongWait ──► long queue ──┬─ in turns ─► batch ─► start
@@ -30,7 +30,8 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::backlog::{Backlog, RETRY_MIN};
 use self::batch_size::BatchSize;
-pub(super) use self::priority::{Priority, unverified_claims};
+pub(crate) use self::priority::Priority;
+pub(super) use self::priority::unverified_claims;
 
 /// A slower batch may only be waiting for a distant region.
 const BATCH_WAIT_MAX: Duration = Duration::from_millis(10);
@@ -97,7 +98,7 @@ impl Drop for UserCall<'_> {
 }
 
 /// The right to start one call.
-pub(super) enum Turn {
+pub(crate) enum Turn {
     Overtaking {
         _permit: Option<OwnedSemaphorePermit>,
     },
@@ -133,7 +134,7 @@ impl Pacer {
     ///
     /// A user's call overtakes at once, and any other when its device is `signed_out`. Only a few such calls may be in
     /// progress, and the rest stay in their queue, so a false claim gains little.
-    pub(super) async fn turn(
+    pub(crate) async fn turn(
         &self,
         priority: Priority,
         signed_out: impl Future<Output = ()>,
@@ -158,18 +159,18 @@ impl Pacer {
         })
     }
 
-    pub(super) async fn run<B>(&self, turn: Turn, call: impl Future<Output = http::Response<B>>) -> http::Response<B> {
+    /// Only a call that `has_succeeded` is timed, because a failure may be quick although the nodes are overloaded.
+    pub(crate) async fn run<T>(&self, turn: Turn, call: impl Future<Output = T>, has_succeeded: fn(&T) -> bool) -> T {
         let Turn::InBatch(finished) = &turn else { return call.await };
         let started = Instant::now();
         self.backlog.lock().record_start(started);
-        let response = call.await;
-        // Only a failure has its status in the headers. It may be quick although the nodes are overloaded.
-        if !response.headers().contains_key(tonic::Status::GRPC_STATUS) {
+        let outcome = call.await;
+        if has_succeeded(&outcome) {
             let delay_max = self.delay_max();
             self.size.lock().record(started.elapsed(), delay_max, Instant::now());
         }
         finished.add_permits(1);
-        response
+        outcome
     }
 
     /// Returns [`Batch::finished`], or `None` if the queue is full or too slow.

@@ -32,6 +32,9 @@ pub(crate) enum Priority {
 }
 
 impl Priority {
+    /// For a watch that has lost its node. Its client notices nothing unless it misses a heartbeat.
+    pub(crate) const RESUMPTION: Self = Self::LongWait(LONG_WAIT_MAX);
+
     pub(crate) fn of(lane: Lane, request: &Request<Bytes>, token_age_s: Option<u64>) -> Self {
         if matches!(lane, Lane::Listing) || token_age_s.is_some_and(|age_s| age_s <= NEW_TOKEN_AGE_MAX_S) {
             return Self::User;

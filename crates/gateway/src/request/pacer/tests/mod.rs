@@ -12,6 +12,7 @@ use tokio::time::sleep_until;
 
 use super::Priority::{LongWait, ShortWait, User};
 use super::*;
+use crate::request::paced::has_succeeded;
 
 const MS: Duration = Duration::from_millis(1);
 const LONG_WAIT: Priority = LongWait(Duration::from_secs(25));
@@ -23,7 +24,7 @@ impl Pacer {
         priority: Priority,
         start: impl FnOnce() -> F,
     ) -> Result<F::Output, Duration> {
-        Ok(self.run(self.turn(priority, pending()).await?, start()).await)
+        Ok(self.run(self.turn(priority, pending()).await?, start(), has_succeeded).await)
     }
 }
 

@@ -15,6 +15,7 @@ use super::*;
 use crate::quota::Lane;
 use crate::request::client::Peer;
 use crate::request::respond;
+use crate::rpc::account_watch::resumption_turn;
 use crate::{Config, Ownership, PublicGateway};
 
 const UNLINKED: SessionId = SessionId([1; 16]);
@@ -83,6 +84,19 @@ async fn a_client_that_does_not_read_holds_back_no_other() {
     let _unread = send(&gateway, watch_request(LIVE, 0), CancellationToken::new()).await;
     drop(stopped);
     assert_eq!(final_reason(&gateway, watch_request(LIVE, 0)).await, Some(Reason::ProofInvalid));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_an_unlinked_device_resumes_without_a_batch_and_an_unpolled_watch_holds_back_no_other() {
+    let gateway = gateway();
+    gateway.set_sign_out_hint(|session| *session == UNLINKED);
+    let resume = |session| Box::pin(resumption_turn(gateway.0.clone(), session));
+    let stopped = gateway.0.quotas.reconnects.batch.lock().await;
+    let mut unpolled = resume(LIVE);
+    assert!(timeout(1_000 * MS, &mut unpolled).await.is_err());
+    assert!(resume(UNLINKED).await.is_ok());
+    drop(stopped);
+    assert!(resume(LIVE).await.is_ok());
 }
 
 #[tokio::test(start_paused = true)]
