@@ -15,15 +15,16 @@ use kindred_health::steps::{GatewayRefusal, Step};
 use kindred_http::budget::{CONNECTION_BYTES, Charge, Claim};
 use kindred_http::{Connection, Ending, Handler};
 use kindred_wire::net::{Io, Stream};
+use rustls::server::Acceptor;
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
+use tokio_rustls::LazyConfigAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use super::activity::{Activity, RequestInProgress, Timeouts, TrackedStream};
 use super::handshakes::Handshakes;
-use super::tls_stream::TlsStream;
 use crate::State;
 use crate::health::Refused;
 use crate::quota::{Lane, Permit};
@@ -34,6 +35,8 @@ use crate::rpc::methods;
 const STREAMS_PER_CONNECTION_MAX: u32 = 128;
 /// What a device's HTTP/2 connection may send ahead of the handlers. It fits the largest message.
 const DEVICE_WINDOW_BYTES: u32 = 128 * 1024;
+/// What TLS holds for a client that does not read: the content of one record.
+const UNSENT_TLS_BYTES_MAX: usize = 16 * 1024;
 /// A stream's claim, and its share of the buffers of a proxy's HTTP/2 connection.
 const PROXIED_STREAM_BYTES: usize = 8 * 1024;
 /// The memory of a verified account watch and its connection, which the limits on counts bound instead of the budget.
@@ -255,20 +258,24 @@ impl Server {
         let _ = socket2::SockRef::from(&tcp).set_tcp_user_timeout(Some(WRITE_TIMEOUT));
         let tcp = claim.meter(tcp);
         let Some(tls) = &self.state.tls else { return Some((Stream::new(tcp), false)) };
-        let mut stream = TlsStream::new(tcp, tls.config()).ok()?;
-        let handshake = stream.handshake(&self.handshakes).await;
-        handshake.inspect_err(|error| self.count_failed_handshake(peer, error, stream.has_accepted_hello())).ok()?;
-        let is_http2 = stream.is_http2();
+        let hello = LazyConfigAcceptor::new(Acceptor::default(), tcp).await;
+        let hello = hello.inspect_err(|error| self.count_failed_handshake(peer, error, false)).ok()?;
+        // This step signs and agrees on the key. It waits for no input, so no client can hold a turn.
+        let handshake = self.handshakes.run(|| hello.into_stream(tls.config())).await;
+        let mut stream = handshake.await.inspect_err(|error| self.count_failed_handshake(peer, error, true)).ok()?;
+        let session = stream.get_mut().1;
+        session.set_buffer_limit(Some(UNSENT_TLS_BYTES_MAX));
+        let is_http2 = session.alpn_protocol() == Some(b"h2");
         Some((Stream::new(stream), is_http2))
     }
 
     /// A client that refuses the certificate sends an alert. Other failures are mostly those of scanners and of lost
     /// connections, so they are only in the totals. A peer that sends no hello, such as a TCP probe, is not counted.
-    fn count_failed_handshake(&self, peer: Peer, error: &std::io::Error, has_accepted_hello: bool) {
+    fn count_failed_handshake(&self, peer: Peer, error: &std::io::Error, has_hello: bool) {
         let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
         let is_incompatible =
             matches!(cause, Some(rustls::Error::PeerIncompatible(_) | rustls::Error::NoApplicationProtocol));
-        if !has_accepted_hello && !is_incompatible {
+        if !has_hello && !is_incompatible {
             return;
         }
         let step = matches!(cause, Some(rustls::Error::AlertReceived(_))).then_some(Step::Open);

@@ -4,7 +4,6 @@ pub(crate) mod activity;
 mod connection;
 mod handshakes;
 pub(crate) mod tls;
-mod tls_stream;
 
 use std::io;
 use std::net::SocketAddr;
