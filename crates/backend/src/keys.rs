@@ -94,7 +94,7 @@ fn parse_line<'a>(words: &[&'a str]) -> Result<(&'a str, &'a str), String> {
     ApiKeys::check_key(key).map(|()| (name, key))
 }
 
-/// The Node and Python packages derive the same from their own key, and those of release 0.3.0 know no other.
+/// The Node and Python packages derive the same from their own key.
 fn nonce_key(key: &str) -> String {
     hex(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes()), b"kindred/dpop-nonce/v1").as_ref())
 }

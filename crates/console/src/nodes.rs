@@ -16,7 +16,7 @@ use kindred_wire::net::Net;
 use kindred_wire::pb::admin::v1::{GetClusterStatusReply, GetLinkingReply};
 use kindred_wire::pb::status::v1::GetSummaryReply;
 use tokio::time::{Instant, sleep, sleep_until};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::limits::{HEDGE_DELAY, READ_TIMEOUT};
 
@@ -75,8 +75,7 @@ impl Nodes {
                 () = sleep(HEDGE_DELAY) => continue,
             };
             match result {
-                // During an upgrade, another node may have the RPC.
-                Err(error) if !is_final(&error) || is_unimplemented(&error) => {
+                Err(error) if !is_final(&error) => {
                     if failure.is_none() || error.reason().is_some() {
                         failure = Some(error);
                     }
@@ -113,10 +112,6 @@ impl Nodes {
         };
         self.read_best(health, |snapshot| snapshot.nodes_missing.len() > snapshot.nodes_reporting.len()).await
     }
-}
-
-pub(crate) fn is_unimplemented(error: &Error) -> bool {
-    error.status().is_some_and(|status| status.code() == Code::Unimplemented)
 }
 
 #[cfg(test)]

@@ -53,7 +53,7 @@ pub(super) struct Nonces {
     /// The cluster's current secrets, and the keys that were last derived from them.
     secrets: ArcSwapOption<ArcSwap<Vec<Bytes>>>,
     of_cluster: ArcSwap<ClusterKeys>,
-    /// Verifiers of release 0.3.0 use it to recognize their own nonces.
+    /// Part of the format that the packages for Node and Python share. No verifier compares it.
     issuer: [u8; 8],
 }
 

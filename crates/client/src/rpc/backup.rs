@@ -3,7 +3,7 @@
 use kindred_wire::pb::admin::v1 as pb;
 use kindred_wire::pb::admin::v1::backups_client::BackupsClient;
 use kindred_wire::pb::admin::v1::take_backup_reply::Part;
-use tonic::{Code, Status, Streaming};
+use tonic::{Status, Streaming};
 
 use crate::{Client, Error};
 
@@ -29,13 +29,10 @@ impl Client {
         self.start_backup(pb::TakeBackupRequest { will_confirm: true }).await
     }
 
-    /// Reports that a backup was stored. Also succeeds with a node of release 0.2.0, which counted it when it was sent.
+    /// Reports that a backup was stored.
     pub async fn confirm_backup(&self) -> Result<(), Error> {
         let call = async |c, r| BackupsClient::new(c).confirm_backup(r).await;
-        match self.call(pb::ConfirmBackupRequest {}, call).await {
-            Err(error) if error.status().is_some_and(|status| status.code() == Code::Unimplemented) => Ok(()),
-            result => result.map(|_| ()),
-        }
+        self.call(pb::ConfirmBackupRequest {}, call).await.map(drop)
     }
 
     /// Starts, moves or stops the log archive, which needs cluster version 5.
@@ -43,7 +40,7 @@ impl Client {
         self.call(request, async |c, r| BackupsClient::new(c).set_archive(r).await).await
     }
 
-    /// Starts a per-shard backup, which needs cluster version 3. It makes as many attempts as [`Self::take_backup`].
+    /// Starts a per-shard backup. It makes as many attempts as [`Self::take_backup`].
     ///
     /// Read each shard with [`Self::read_backup`], and meanwhile call [`Self::hold_backup`] for each source.
     pub async fn open_backup(&self) -> Result<pb::OpenBackupReply, Error> {

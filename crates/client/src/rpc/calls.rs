@@ -35,7 +35,7 @@ pub struct Approve {
 
 impl Client {
     /// Limits the sessions that this client opens a ticket for, approves or joins with, to between 1 s and 365 days.
-    /// Zero means no limit. If both devices of a pairing set one, the shorter applies. It needs cluster version 4. Set
+    /// Zero means no limit. If both devices of a pairing set one, the shorter applies. Set
     /// it on a clone, for one call.
     #[must_use]
     pub fn with_session_lifetime(mut self, lifetime: Duration) -> Self {

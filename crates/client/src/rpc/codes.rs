@@ -23,7 +23,7 @@ impl Client {
     }
 
     /// Like [`Self::open_code`], but the first account to type the code gets the ticket, and no device is told of the
-    /// request. A mistyped code fails with TICKET_NOT_FOUND. It needs cluster version 4.
+    /// request. A mistyped code fails with TICKET_NOT_FOUND.
     pub async fn open_code_without_account(
         &self,
         device: &Device,

@@ -1,4 +1,4 @@
-//! The cluster's events and webhook endpoints. These calls are for operators, and need cluster version 3.
+//! The cluster's events and webhook endpoints. These calls are for operators.
 
 use kindred_wire::pb::events::v1 as pb;
 use kindred_wire::pb::events::v1::events_client::EventsClient;

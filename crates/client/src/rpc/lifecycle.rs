@@ -1,4 +1,4 @@
-//! Leaving a phone, and moving to a new one. These calls need cluster version 3.
+//! Leaving a phone, and moving to a new one.
 
 use kindred_core::account::account_recovery::{METHOD_APPROVE, cancel_hash};
 use kindred_core::crypto::request_hash::{self, METHOD_SIGN_OUT_PRIMARY};

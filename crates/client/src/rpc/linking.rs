@@ -72,7 +72,7 @@ impl Client {
         self.call(request, async |c, r| LinkingClient::new(c).open_incident(r).await).await
     }
 
-    /// Posts a public update to an open incident. It needs cluster version 4.
+    /// Posts a public update to an open incident.
     pub async fn update_incident(&self, request: pb::UpdateIncidentRequest) -> Result<pb::UpdateIncidentReply, Error> {
         self.call(request, async |c, r| LinkingClient::new(c).update_incident(r).await).await
     }

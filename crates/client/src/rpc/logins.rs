@@ -1,4 +1,4 @@
-//! What a login adds to an account: a further device, and the owner's name. Both need cluster version 4.
+//! What a login adds to an account: a further device, and the owner's name.
 
 use kindred_core::account::name;
 use kindred_core::crypto::request_hash::{self, METHOD_JOIN};

@@ -21,7 +21,7 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 const UNSUPPORTED_FOR: Duration = Duration::from_secs(60);
 
 impl Client {
-    /// Never calls `GetNonce`, like the first release: a device without a nonce signs, is refused and signs again.
+    /// Never calls `GetNonce`. A device without a nonce then signs, is refused and signs again.
     #[must_use]
     pub fn without_nonce_requests(mut self) -> Self {
         self.requests_nonces = false;
@@ -55,7 +55,7 @@ impl Client {
             Ok(Ok(reply)) if !reply.get_ref().nonce.is_empty() => {
                 signers.iter().for_each(|signer| signer.store_nonce(&reply.get_ref().nonce));
             }
-            // The node is too old, or a gateway's allow list omits the method.
+            // A gateway need not offer the method.
             Ok(Err(status))
                 if status.code() == Code::Unimplemented || Reason::of(&status) == Some(Reason::CallerNotAllowed) =>
             {

@@ -67,7 +67,7 @@ impl Operator<'_> {
     }
 
     /// Sets the name under which devices show the account: at most 256 bytes, without control characters. An empty name
-    /// removes it. It needs cluster version 4.
+    /// removes it.
     pub async fn set_name(&self, name: &str) -> Result<(), Error> {
         let (account, request_id) = self.ids();
         let message = account::SetNameRequest { account, request_id, name: name.to_owned(), ..Default::default() };

@@ -21,7 +21,7 @@ use kindred_wire::pb::status::v1::{Condition, GetSummaryReply};
 
 use super::health::answer;
 use super::{incidents, rollouts};
-use crate::nodes::{Nodes, is_unimplemented};
+use crate::nodes::Nodes;
 use crate::view::Tone;
 use crate::view::blocks::{Figure, Figures, Notice};
 use crate::view::page::{Page, Section};
@@ -59,7 +59,6 @@ pub(super) async fn page(State(nodes): State<Arc<Nodes>>, uri: Uri) -> Page {
     }
     match &gateways {
         Ok(list) => page.push(super::gateways::section(list)),
-        Err(error) if is_unimplemented(error) => {}
         Err(error) => page.push(Section::new("Gateways").with(Notice::failed("the gateways", error))),
     }
     match &status {

@@ -9,7 +9,6 @@ use kindred_wire::reason::Reason;
 
 use super::Tone;
 use super::table::{Cell, Table};
-use crate::nodes::is_unimplemented;
 
 pub(crate) struct Link {
     pub(crate) text: String,
@@ -44,9 +43,7 @@ impl Notice {
 
     /// Stands in for data that could not be read.
     pub(crate) fn failed(what: &str, error: &Error) -> Self {
-        let text = if is_unimplemented(error) {
-            "The nodes run a release that cannot report this. Upgrade them.".to_owned()
-        } else if error.reason() == Some(Reason::CallerNotAllowed) {
+        let text = if error.reason() == Some(Reason::CallerNotAllowed) {
             "The cluster does not accept the console's certificate as an operator's. Start the console with an \
              operator certificate."
                 .to_owned()

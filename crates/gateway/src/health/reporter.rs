@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use kindred_wire::calls::REQUEST_BYTES_MAX;
-use kindred_wire::gateways::{MISSING_AFTER_MS, REPORT_BYTES_MAX, REPORT_INTERVAL_MS, clock_offset_ms, report_text};
+use kindred_wire::gateways::{REPORT_BYTES_MAX, REPORT_INTERVAL_MS, clock_offset_ms, report_text};
 use kindred_wire::pb::status::v1 as pb;
 use kindred_wire::pb::status::v1::gateways_client::GatewaysClient;
 use kindred_wire::resend::resend_if_unsent;
@@ -21,8 +21,6 @@ use crate::{ServerTls, State};
 
 /// Time for one node to answer, and the most by which the last report delays a stop.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// A node of an earlier release counts each report as a refusal, so it is asked less often.
-const UNSUPPORTED_INTERVAL_MS: u64 = MISSING_AFTER_MS - 2 * REPORT_INTERVAL_MS;
 const BATCH_BYTES_MAX: usize = REQUEST_BYTES_MAX - 2 * REPORT_BYTES_MAX;
 
 struct Reporter<'a> {
@@ -37,8 +35,7 @@ struct Reporter<'a> {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Delivery {
-    Accepted,
-    Unsupported,
+    Answered,
     Unanswered,
 }
 
@@ -67,9 +64,8 @@ impl<'a> Reporter<'a> {
 
     async fn repeat(&mut self) {
         loop {
-            let is_unsupported = self.flush().await == Delivery::Unsupported;
-            sleep(Duration::from_millis(if is_unsupported { UNSUPPORTED_INTERVAL_MS } else { REPORT_INTERVAL_MS }))
-                .await;
+            self.flush().await;
+            sleep(Duration::from_millis(REPORT_INTERVAL_MS)).await;
         }
     }
 
@@ -89,7 +85,7 @@ impl<'a> Reporter<'a> {
             if delivery == Delivery::Unanswered {
                 return delivery;
             }
-            // Also if it is unsupported, because old losses would look like an outage after the upgrade.
+            // Also after a refusal, which a repeat would only meet again.
             self.unsent.drain(..length);
             self.report.batch += 1;
             self.is_resent = false;
@@ -113,11 +109,11 @@ impl<'a> Reporter<'a> {
                 Ok(reply) => {
                     let node_ahead_ms = clock_offset_ms(reply.wall_ms, sent_ms, env.clock.wall_ms());
                     self.report.clock_offset_ms = node_ahead_ms.saturating_neg();
-                    return Delivery::Accepted;
+                    return Delivery::Answered;
                 }
-                Err(status) if matches!(status.code(), Code::Unimplemented | Code::InvalidArgument) => {
-                    tracing::debug!(error = status.message(), "a node does not take the health report");
-                    delivery = Delivery::Unsupported;
+                Err(status) if status.code() == Code::InvalidArgument => {
+                    tracing::debug!(error = status.message(), "a node refused the health report");
+                    delivery = Delivery::Answered;
                 }
                 // The health checks log the failures of nodes.
                 Err(_) => {}

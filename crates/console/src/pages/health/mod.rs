@@ -11,7 +11,6 @@ use kindred_health::limits::{
     HISTORY_KEPT_SECONDS, SHORT_INTERVAL_SECONDS, WINDOW_SECONDS_DEFAULT, WINDOW_SECONDS_MAX,
 };
 use kindred_health::snapshot::Snapshot;
-use kindred_health::steps::labels::{APPROVER_APP_VERSION, APPROVER_PLATFORM, POLICY_VERSION};
 use kindred_reports::health::answer::{Answer, Scope};
 use kindred_reports::health::breakdown::{GroupRow, breakdown, leading_dimension};
 use kindred_reports::health::{capitalized, dimension};
@@ -73,12 +72,11 @@ fn push_tables(page: &mut Page, snapshot: &Snapshot, query: &Query, by: String) 
     let mut filter = Vec::new();
     let mut links = Vec::new();
     for (parameter, value) in query.iter() {
-        for (name, value) in labels(parameter, value) {
-            if dimension::is_known(&name) || present.contains(&name) {
-                let text = format!("{}: {value} ×", capitalized(&dimension::title(&name)));
-                links.push(Link::new(&text, &(query.without(parameter).href(PATH) + "#steps"), true));
-                filter.push((name, value.to_owned()));
-            }
+        let name = dimension::canonical(parameter);
+        if dimension::is_known(&name) || present.contains(&name) {
+            let text = format!("{}: {value} ×", capitalized(&dimension::title(&name)));
+            links.push(Link::new(&text, &(query.without(parameter).href(PATH) + "#steps"), true));
+            filter.push((name, value.to_owned()));
         }
     }
     let mut steps = Section::new("Steps").anchor("steps").hint(tables::STEPS_HINT);
@@ -100,16 +98,6 @@ fn push_tables(page: &mut Page, snapshot: &Snapshot, query: &Query, by: String) 
     };
     let hint = format!("{} Select a group to filter the steps and the groups.", tables::GROUPS_HINT);
     page.push(groups.hint(&hint).with(choices).with(tables::groups(&breakdown(snapshot, &[by], &filter), href)));
-}
-
-/// The labels that a query parameter selects. Links of release 0.3.0 have `cohort=v1 candidate` and `approver=ios 8.1`.
-fn labels<'a>(parameter: &str, value: &'a str) -> Vec<(String, &'a str)> {
-    let (first, rest) = value.split_once(' ').unwrap_or((value, ""));
-    match parameter {
-        "cohort" => vec![(POLICY_VERSION.to_owned(), first.trim_start_matches('v'))],
-        "approver" => vec![(APPROVER_PLATFORM.to_owned(), first), (APPROVER_APP_VERSION.to_owned(), rest)],
-        _ => vec![(dimension::canonical(parameter), value)],
-    }
 }
 
 fn push_notices(page: &mut Page, snapshot: &Snapshot) {
@@ -145,7 +133,7 @@ mod tests {
             pb::Snapshot { taken_at_ms: 60_000, window_seconds: 60, faults: vec![fault], ..Default::default() };
         let snapshot = Snapshot::from(snapshot);
         let mut page = Page::default();
-        push_snapshot(&mut page, &snapshot, &Query::default().with("cohort", "v7 candidate"));
+        push_snapshot(&mut page, &snapshot, &Query::default().with("policy_version", "7"));
         let page = page.to_html();
         let event = Some(LinkingEvent { wall_ms: 2_000, note: "A fix is ready.".into(), ..Default::default() });
         let linking =
