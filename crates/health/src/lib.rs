@@ -16,6 +16,7 @@ pub mod faults;
 pub mod guardrail;
 pub mod history;
 pub mod latency;
+mod legacy;
 pub mod limits;
 pub mod merge;
 pub mod outcome;

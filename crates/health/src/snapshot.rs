@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::faults::{Fault, Severity};
 use crate::outcome::Outcome;
 use crate::sources::Sources;
-use crate::steps::{Labels, Step, StepInterval, UserGroup, from_funnel};
+use crate::steps::{Labels, Step, StepInterval, UserGroup};
 
 /// A step of linking a device.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -103,7 +103,7 @@ impl Snapshot {
     pub fn user_groups(&self) -> Cow<'_, [UserGroup]> {
         match self.counts_steps || !self.groups.is_empty() {
             true => Cow::Borrowed(&self.groups),
-            false => Cow::Owned(from_funnel(self.finest_segments(), &self.sessions)),
+            false => Cow::Owned(crate::legacy::from_funnel(self.finest_segments(), &self.sessions)),
         }
     }
 }

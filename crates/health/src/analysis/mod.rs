@@ -17,7 +17,7 @@ use self::weights::Weights;
 use crate::diagnosis::is_server_error;
 use crate::outcome::sum;
 use crate::snapshot::Snapshot;
-use crate::steps::{GatewayRefusal, Journey, Loss, Step, StepCount, UserGroup, from_funnel, labels};
+use crate::steps::{GatewayRefusal, Journey, Loss, Step, StepCount, UserGroup, labels};
 
 /// Most groups of users that are analysed. Those with the fewest attempts are left out.
 pub const CELLS_MAX: usize = 2048;
@@ -95,12 +95,7 @@ impl Default for Analysis {
 
 impl Analysis {
     pub fn new(mut snapshot: Snapshot) -> Self {
-        if !snapshot.counts_steps {
-            snapshot.groups = snapshot.user_groups().into_owned();
-            if snapshot.baseline.groups.is_empty() {
-                snapshot.baseline.groups = from_funnel(&snapshot.baseline.segments, &snapshot.baseline.sessions);
-            }
-        }
+        crate::legacy::add_steps(&mut snapshot);
         let names = Names::new(&snapshot.groups);
         let lists = [&snapshot.groups, &snapshot.baseline.groups, &snapshot.baseline.label_totals];
         let keys = lists.map(|groups| groups.iter().map(|group| names.key(&group.labels)).collect());

@@ -2,6 +2,7 @@
 
 use super::{History, MINUTE_MS, RenewalSchedule};
 use crate::faults::{Fault, Severity};
+use crate::legacy::first_for_baseline;
 use crate::merge::merge;
 use crate::snapshot::Baseline;
 
@@ -16,9 +17,7 @@ impl History {
     /// The counts before the last day, or the older half of a shorter history. A new fault or release therefore takes
     /// a day to enter the baseline. It has no expected renewals.
     pub fn baseline(&self, node: &str, now_ms: u64, schedule: RenewalSchedule) -> Baseline {
-        // The records of release 0.3.0 lack several kinds of loss, whose usual rate would seem to be 0.
-        let first = self.snapshots(node, 0..now_ms).find(|record| record.counts_steps);
-        let Some(first) = first.or_else(|| self.snapshots(node, 0..now_ms).next()) else { return Baseline::default() };
+        let Some(first) = first_for_baseline(self.snapshots(node, 0..now_ms)) else { return Baseline::default() };
         let start_ms = first.taken_at_ms - 1_000 * u64::from(first.window_seconds);
         let end_ms = now_ms.saturating_sub(((now_ms - start_ms) / 2).clamp(LAG_MS_MIN, DAY_MS));
         let mut seconds = end_ms.saturating_sub(start_ms) / 1_000;

@@ -180,10 +180,7 @@ pub fn combine(parts: impl IntoIterator<Item = Snapshot>, period: &Range<u64>) -
     let series = ages.map(|age_seconds| Interval { age_seconds, ..Interval::default() }).collect();
     let nodes_reporting = fullest.keys().cloned().collect();
     let mut merged = merge::merge(fullest.into_values().chain([Snapshot { series, ..Snapshot::default() }]));
-    if !merged.counts_steps {
-        // A reader can derive them again.
-        merged.groups.clear();
-    }
+    crate::legacy::remove_steps(&mut merged);
     of_period(Snapshot { nodes_reporting, ..merged }, period)
 }
 

@@ -1,7 +1,6 @@
 //! The measure of health: at each step, the users who succeeded and those who did not, whatever the reason.
 
-mod counts;
-mod from_funnel;
+pub(crate) mod counts;
 pub mod labels;
 mod refusal;
 mod success;
@@ -9,7 +8,6 @@ mod table;
 mod users;
 
 pub use counts::{Attempt, Loss, StepCount, StepResult, UserGroup};
-pub(crate) use from_funnel::from_funnel;
 pub use labels::Labels;
 pub use refusal::GatewayRefusal;
 use serde::{Deserialize, Serialize};

@@ -13,6 +13,7 @@
 //! keeps its removals.
 
 mod backlog;
+mod legacy;
 mod record;
 
 use std::collections::BTreeSet;

@@ -10,6 +10,7 @@ use kindred_wire::pb::edge::v1::{GetKeysReply, KeyFloor, Revocation, SuspensionN
 use kindred_wire::pb::session::v1 as pb;
 use prost::Message as _;
 
+use super::legacy;
 use crate::gateway::revocation_set::SLICES;
 use crate::gateway::state::GatewayState;
 use crate::revocations::{EndedSession, SuspendedSession};
@@ -41,12 +42,12 @@ pub(super) struct Record {
     /// The gateway's monotonic clock. One process writes all records of a file.
     #[prost(sint64, tag = "9")]
     uptime_ms: i64,
-    /// The cluster's id. Empty until a node has answered, and before release 0.5.0.
+    /// The cluster's id. Empty until a node has answered.
     #[prost(bytes = "bytes", tag = "10")]
     cluster: Bytes,
-    /// The nodes' addresses. Empty before release 0.5.0.
+    /// The nodes' addresses.
     #[prost(string, repeated, tag = "11")]
-    nodes: Vec<String>,
+    pub(super) nodes: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -141,7 +142,7 @@ impl Record {
     }
 
     /// Decodes a checksum and the message that follows it.
-    fn verify(bytes: &[u8]) -> Option<Self> {
+    pub(super) fn verify(bytes: &[u8]) -> Option<Self> {
         let (digest, message) = bytes.split_at_checked(Digest::LEN)?;
         (sha256(&[message]).0[..] == *digest).then(|| Self::decode(message).ok())?
     }
@@ -149,10 +150,7 @@ impl Record {
 
 /// The records up to the first that is damaged or incomplete, and whether they are the whole file.
 fn parse(bytes: &[u8]) -> (Vec<Record>, bool) {
-    let Some(mut rest) = bytes.strip_prefix(PREAMBLE) else {
-        // Before release 0.5.0, the file is one record without a length.
-        return (Record::verify(bytes).into_iter().collect(), true);
-    };
+    let Some(mut rest) = bytes.strip_prefix(PREAMBLE) else { return (legacy::parse(bytes), true) };
     let mut records = Vec::new();
     while let Some((record, after)) = split_frame(rest) {
         records.push(record);
@@ -190,7 +188,7 @@ pub(crate) fn load(state: &GatewayState, bytes: &[u8], nodes: &[String]) -> bool
         load_removals(state, record, written_ms, passed_ms(record));
     }
     // While no node answers, only their addresses show that the file is from this cluster.
-    let is_own = last.nodes.is_empty() || last.nodes.iter().any(|node| nodes.contains(node));
+    let is_own = legacy::lacks_nodes(last) || last.nodes.iter().any(|node| nodes.contains(node));
     let is_trusted = is_whole && is_clock_trusted && is_own;
     let too_old_ms = state.window_start_ms();
     state.update_revocations(|revoked, now_ms| {

@@ -1,11 +1,36 @@
-//! Derives the counts of steps from a funnel, which is all that the nodes, history and files of release 0.3.0 have.
+//! What remains only for stored data: the health history and saved snapshots of release 0.3.0. They have a funnel but
+//! no steps, and `counts_steps` is false in them.
 
-use super::counts::{loss_entry, step_entry};
-use super::{GroupTable, Labels, Loss, Step, StepCount, UserGroup, labels};
 use crate::outcome::{Outcome, sum};
 use crate::recorder::SegmentKey;
-use crate::snapshot::{Segment, SessionCount, SessionEvent, Stage};
+use crate::snapshot::{Segment, SessionCount, SessionEvent, Snapshot, Stage};
 use crate::sources::Sources;
+use crate::steps::counts::{loss_entry, step_entry};
+use crate::steps::{GroupTable, Labels, Loss, Step, StepCount, UserGroup, labels};
+
+/// Gives such a snapshot, and its baseline, the groups that follow from their funnels.
+pub(crate) fn add_steps(snapshot: &mut Snapshot) {
+    if !snapshot.counts_steps {
+        snapshot.groups = snapshot.user_groups().into_owned();
+        if snapshot.baseline.groups.is_empty() {
+            snapshot.baseline.groups = from_funnel(&snapshot.baseline.segments, &snapshot.baseline.sessions);
+        }
+    }
+}
+
+/// Removes the derived groups before a merged record is stored, because a reader can derive them again.
+pub(crate) fn remove_steps(snapshot: &mut Snapshot) {
+    if !snapshot.counts_steps {
+        snapshot.groups.clear();
+    }
+}
+
+/// The record at which a baseline starts. Those without steps lack several kinds of loss, whose usual rate would seem
+/// to be 0, so they count only if there are no others.
+pub(crate) fn first_for_baseline(mut records: impl Iterator<Item = Snapshot>) -> Option<Snapshot> {
+    let first = records.next()?;
+    Some(if first.counts_steps { first } else { records.find(|record| record.counts_steps).unwrap_or(first) })
+}
 
 pub(crate) fn from_funnel(segments: &[Segment], sessions: &[SessionCount]) -> Vec<UserGroup> {
     let mut table = GroupTable::default();
