@@ -14,6 +14,7 @@ use kindred_frontend::{DeliveryFailure, FailureKind, WebhookEndpoint};
 use kindred_wire::convert::events::{TYPE_NAMES, is_fault_type};
 use kindred_wire::pb::events::v1::Event;
 use kindred_wire::shards::BoxFuture;
+use kindred_wire::tls::TlsFailure;
 use parking_lot::Mutex;
 use reqwest::{Certificate, Client, Response, Url};
 use ring::hmac;
@@ -31,12 +32,6 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 /// A busy connection is never idle, so the client is replaced after this time, and its successor asks DNS again.
 const CLIENT_AGE_MS_MAX: u64 = 30_000;
-/// The next step after each TLS error that rustls reports only by name.
-const TLS_ADVICE: [(&str, &str); 3] = [
-    ("UnknownIssuer", "; set the endpoint's `ca` to the CA that issued its certificate"),
-    ("CaUsedAsEndEntity", "; the endpoint presents a CA's certificate; give it one that has CA:FALSE"),
-    ("InvalidContentType", "; the endpoint does not use TLS; check the URL's scheme and port"),
-];
 
 /// The keys that sign an endpoint's deliveries. There are several during a rotation.
 #[derive(PartialEq)]
@@ -232,7 +227,14 @@ fn describe(error: reqwest::Error) -> String {
     let error = error.without_url();
     let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source());
     let cause = causes.last().map(ToString::to_string).unwrap_or_default();
-    let advice = TLS_ADVICE.into_iter().find(|(name, _)| cause.contains(*name)).map_or("", |(_, advice)| advice);
+    let advice = match TlsFailure::of(&error) {
+        Some(TlsFailure::PeerIssuerUnknown) => "; set the endpoint's `ca` to the CA that issued its certificate",
+        Some(TlsFailure::PeerCertificateIsCa) => {
+            "; the endpoint presents a CA's certificate; give it one that has CA:FALSE"
+        }
+        Some(TlsFailure::NotTls) => "; the endpoint does not use TLS; check the URL's scheme and port",
+        _ => "",
+    };
     format!("{step}: {cause}{advice}")
 }
 

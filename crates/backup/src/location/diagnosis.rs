@@ -4,6 +4,8 @@
 
 use std::io::{self, ErrorKind};
 
+use kindred_wire::tls::TlsFailure;
+
 use crate::Error;
 
 /// Characters of a server's error that are shown. A proxy may answer with a whole web page.
@@ -76,12 +78,16 @@ pub(super) fn bucket_error(
     let with = |advice: &str| format!("{message}; {advice}");
     let status = text.split_once("status code: ").and_then(|(_, rest)| rest.get(..3)?.parse::<u16>().ok());
     let is_transient = matches!(status, None | Some(408 | 429 | 500..));
-    if text.contains("invalid peer certificate") {
-        return Error::Invalid(with(if text.contains("UnknownIssuer") {
-            "the server's CA is not trusted; give its PEM file in AWS_CA_BUNDLE"
-        } else {
-            "check that the server's certificate has the endpoint's host name, and is valid at this machine's time"
-        }));
+    match TlsFailure::of(error) {
+        Some(TlsFailure::PeerIssuerUnknown) => {
+            return Error::Invalid(with("the server's CA is not trusted; give its PEM file in AWS_CA_BUNDLE"));
+        }
+        Some(TlsFailure::PeerCertificateIsCa | TlsFailure::PeerCertificateInvalid) => {
+            return Error::Invalid(with(
+                "check that the server's certificate has the endpoint's host name, and is valid at this machine's time",
+            ));
+        }
+        _ => {}
     }
     if text.contains("Failed to read") && text.contains("token file") {
         return Error::Invalid(with("mount the workload identity's token there, readable by this user"));

@@ -35,8 +35,8 @@ pub struct Approve {
 
 impl Client {
     /// Limits the sessions that this client opens a ticket for, approves or joins with, to between 1 s and 365 days.
-    /// Zero means no limit. If both devices of a pairing set one, the shorter applies. Set
-    /// it on a clone, for one call.
+    /// Zero means no limit. If both devices of a pairing set one, the shorter applies. Set it on a clone, for one
+    /// call.
     #[must_use]
     pub fn with_session_lifetime(mut self, lifetime: Duration) -> Self {
         // Rounded up, so that a very short lifetime is refused instead of becoming unlimited.

@@ -11,6 +11,7 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use http_body_util::{BodyExt as _, Limited};
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey};
 use kindred_wire::net::BoxError;
+use kindred_wire::tls::TlsFailure;
 use parking_lot::Mutex;
 use reqwest::{Client, Request};
 use serde_json::Value;
@@ -212,7 +213,10 @@ fn describe(error: &(dyn std::error::Error + 'static)) -> String {
     // reqwest's own message only repeats the URL.
     let causes = causes.filter(|error| !error.is::<reqwest::Error>() || error.source().is_none());
     let text = causes.map(ToString::to_string).collect::<Vec<_>>().join(": ");
-    if text.contains("UnknownIssuer") { format!("{text}; set SSL_CERT_FILE to the provider's CA bundle") } else { text }
+    match TlsFailure::of(error) {
+        Some(TlsFailure::PeerIssuerUnknown) => format!("{text}; set SSL_CERT_FILE to the provider's CA bundle"),
+        _ => text,
+    }
 }
 
 fn read_file(path: &Path, read: ReadText) -> Result<Vec<Key>, BoxError> {
@@ -300,7 +304,7 @@ mod tests {
         for (status, advice) in [(302, "redirects"), (403, "refuses"), (404, "jwks_uri"), (503, "try again")] {
             assert!(status_advice(StatusCode::from_u16(status).unwrap()).contains(advice), "{status}");
         }
-        let untrusted = std::io::Error::other("invalid peer certificate: UnknownIssuer");
+        let untrusted = std::io::Error::other(rustls::Error::from(rustls::CertificateError::UnknownIssuer));
         assert!(describe(&untrusted).contains("SSL_CERT_FILE"));
     }
 }

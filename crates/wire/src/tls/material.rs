@@ -14,6 +14,7 @@ use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::version::TLS13;
 use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 
+use super::failure::TlsFailure;
 use super::identity::{Identity, NoIdentity};
 use super::names::Names;
 use super::refusals::{DialledNodes, RefusalCheck};
@@ -101,9 +102,7 @@ fn explain(error: &rustls::Error) -> String {
         CertificateError::InvalidPurposeContext { .. } => {
             format!("{cause}; reissue it with the extended key usage clientAuth, and for a node also serverAuth")
         }
-        CertificateError::Other(other)
-            if other.0.downcast_ref::<webpki::Error>() == Some(&webpki::Error::CaUsedAsEndEntity) =>
-        {
+        _ if TlsFailure::of(error) == Some(TlsFailure::PeerCertificateIsCa) => {
             "it is a CA certificate; the file must start with a leaf certificate (basic constraint CA:FALSE)".to_owned()
         }
         CertificateError::UnknownIssuer | CertificateError::BadSignature => format!(

@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use crate::support::{Authority, CertAndKey, TlsDir, expires_in};
 use kindred_wire::caller::{Caller, Role};
-use kindred_wire::net::{Listener, Net, Stream, Tcp};
-use kindred_wire::tls::{BuiltIn, Error, Pattern, ReloadOutcome, Roles, Tls};
+use kindred_wire::net::{Listener, Net, Stream, Tcp, channel};
+use kindred_wire::pb::session::v1::GetNonceRequest;
+use kindred_wire::pb::session::v1::nonces_client::NoncesClient;
+use kindred_wire::tls::{BuiltIn, Error, Pattern, ReloadOutcome, Roles, Tls, TlsFailure};
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::KeyUsagePurpose::{CrlSign, DigitalSignature, KeyCertSign, KeyEncipherment};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy};
 
 const NODE_A: &str = "spiffe://kindred/t/node/a";
 const NODE_B: &str = "spiffe://kindred/t/node/b";
@@ -103,6 +105,50 @@ async fn foreign_certificates_are_rejected() {
     ] {
         assert!(tls(&cert, &ca.pem).is_err(), "{who}");
     }
+}
+
+/// The failure that a gRPC call finds when `client` calls `server`, which keeps the connection open.
+async fn failure_of_call(server: &dyn Net, client: Tls) -> Option<TlsFailure> {
+    let mut listener = server.listen("127.0.0.1:0".into()).await.unwrap();
+    let channel = channel(Arc::new(client), &listener.local_addr().unwrap()).unwrap();
+    let serve = async {
+        let mut socket = listener.accept().await.unwrap();
+        let (near, mut far) = tokio::io::duplex(1 << 16);
+        let answer = async {
+            // Only a server without TLS gets this far.
+            if let Ok(mut stream) = listener.secure(Stream::new(near)).await {
+                stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await.unwrap();
+            }
+        };
+        let (mut input, mut output) = tokio::io::split(&mut far);
+        let (mut from_client, mut to_client) = tokio::io::split(&mut socket);
+        let _ = tokio::join!(answer, copy(&mut from_client, &mut output), copy(&mut input, &mut to_client));
+        std::future::pending().await
+    };
+    let mut nonces = NoncesClient::new(channel);
+    tokio::select! {
+        result = nonces.get_nonce(GetNonceRequest::default()) => TlsFailure::of(&result.unwrap_err()),
+        () = serve => None,
+    }
+}
+
+#[tokio::test]
+async fn a_failed_call_shows_its_tls_failure() {
+    let ca = Authority::new("one");
+    let other = Authority::new("two");
+    let namesake = Authority::new("one");
+    let (server, _dir) = tls(&ca.issue(&[NODE_A]), &ca.pem).unwrap();
+    let both = format!("{}{}", ca.pem, other.pem);
+    for (cert, trust, failure) in [
+        (other.issue(&[GATEWAY]), &other.pem, TlsFailure::PeerIssuerUnknown),
+        (namesake.issue(&[GATEWAY]), &namesake.pem, TlsFailure::PeerIssuerUnknown),
+        (other.issue(&[GATEWAY]), &both, TlsFailure::OwnIssuerUnknown),
+        (ca.issue(&["spiffe://kindred/u/gateway/edge"]), &ca.pem, TlsFailure::PeerCertificateInvalid),
+    ] {
+        assert_eq!(failure_of_call(&server, tls(&cert, trust).unwrap().0).await, Some(failure));
+    }
+    let client = tls(&ca.issue(&[GATEWAY]), &ca.pem).unwrap().0;
+    assert_eq!(failure_of_call(&Tcp, client).await, Some(TlsFailure::NotTls));
 }
 
 #[tokio::test]

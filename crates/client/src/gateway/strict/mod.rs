@@ -6,6 +6,8 @@ pub(super) mod pauses;
 use std::sync::Arc;
 
 use kindred_wire::reason::Reason;
+use kindred_wire::status::root_cause;
+use kindred_wire::tls::TlsFailure;
 use tonic::Status;
 
 use self::pauses::Pauses;
@@ -16,33 +18,21 @@ use crate::revocations::{Feed, FeedEvent};
 const REFUSED_TRUST_MS: i64 = 5_000;
 /// A shard that has not reported this long after the last part of any snapshot counts as down.
 const SHARD_DOWN_MS: i64 = 3_000;
-/// The TLS errors that show a running node. They reach this crate only as text. A node's own expired certificate is an
-/// outage.
-const TLS_REFUSALS: [&str; 8] = [
-    "UnknownCA",
-    "CertificateUnknown",
-    "CertificateExpired",
-    "BadCertificate",
-    "DecryptError",
-    "UnknownIssuer",
-    "BadSignature",
-    "NotValidForName",
-];
 
 pub(super) struct StrictRules {
     pauses: Arc<Pauses>,
     nodes: usize,
     /// The end of the last pause after which the feed was reopened.
     resumed_ms: Option<i64>,
-    /// Failures since the last contact or pause, and the latest refusal among them.
+    /// Failures since the last contact or pause, and whether one of them was a refusal.
     failures: usize,
-    refusal: Option<String>,
+    is_refused: bool,
     last_snapshot_ms: Option<i64>,
 }
 
 impl StrictRules {
     pub(super) fn new(pauses: Arc<Pauses>, nodes: usize) -> Self {
-        Self { pauses, nodes, resumed_ms: None, failures: 0, refusal: None, last_snapshot_ms: None }
+        Self { pauses, nodes, resumed_ms: None, failures: 0, is_refused: false, last_snapshot_ms: None }
     }
 
     /// Sees each event, or `None` for a failure, before the state does. Returns the event if it should be applied.
@@ -68,7 +58,7 @@ impl StrictRules {
                 if std::mem::take(&mut self.failures) > self.nodes {
                     tracing::info!("getting revocations again");
                 }
-                self.refusal = None;
+                self.is_refused = false;
                 state.limit_trust(i64::MAX);
                 if details.wall_ms > 0 {
                     state.set_clock(details.wall_ms);
@@ -84,14 +74,12 @@ impl StrictRules {
 
     /// Once every node has failed, decides between an outage and a refusal.
     fn on_failure(&mut self, node: &str, status: &Status, state: &GatewayState) {
-        let text = format!("{status:?}");
-        let tls = TLS_REFUSALS.into_iter().find(|name| text.contains(name));
-        if let Some(cause) = tls.or((Reason::of(status) == Some(Reason::CallerNotAllowed)).then(|| status.message()))
-            && self.refusal.replace(cause.to_owned()).is_none()
-        {
+        let is_refusal = TlsFailure::of(status).is_some_and(TlsFailure::is_distrust)
+            || Reason::of(status) == Some(Reason::CallerNotAllowed);
+        if is_refusal && !std::mem::replace(&mut self.is_refused, true) {
             tracing::warn!(
                 node,
-                cause,
+                cause = root_cause(status),
                 "a node and this gateway do not trust each other; check the certificate, CA and role"
             );
         }
@@ -101,7 +89,7 @@ impl StrictRules {
             tracing::warn!(node, cause = status.message(), "cannot get revocations; check the node and its address");
         }
         if self.failures >= self.nodes {
-            if self.refusal.is_some() {
+            if self.is_refused {
                 state.limit_trust(if self.resumed_ms >= Some(state.sync_ms().1) { 0 } else { REFUSED_TRUST_MS });
             }
             self.pauses.give_up_soon(state);
