@@ -22,6 +22,7 @@ use super::roles::{LocalProcess, Policy, Roles};
 use super::validity::{self, Validity};
 use super::verify::{ClientVerifier, NodeVerifier};
 use crate::caller::Role;
+use crate::text;
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 /// How often the files are read again while they keep changing.
@@ -297,7 +298,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, Error> {
 
 fn private_key(pem: &[u8], path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
     // Discard the parse error, which could quote the key.
-    PrivateKeyDer::from_pem_slice(&normalize(pem))
+    PrivateKeyDer::from_pem_slice(pem_text(pem, path)?.as_bytes())
         .map_err(|_| file_error(path, "contains no PEM private key, or only an encrypted one"))
 }
 
@@ -305,24 +306,22 @@ fn file_error(path: &Path, why: impl ToString) -> Error {
     Error::File { path: path.to_owned(), why: why.to_string() }
 }
 
-/// Undoes what editors, shells and JSON do to PEM, which is ASCII: byte-order marks, the zero bytes of UTF-16,
-/// indentation, and lost or escaped line breaks. The parser would silently skip a section that does not start its line.
-fn normalize(pem: &[u8]) -> Vec<u8> {
-    // 0xA0 ends a no-break space in UTF-8, and is one in Latin-1.
-    let bytes = pem.iter().map(|byte| if *byte == 0xA0 { b' ' } else { *byte });
-    let ascii: String = bytes.filter(|byte| (1..=127).contains(byte)).map(char::from).collect();
-    let text = ascii.replace("\\r", "\n").replace("\\n", "\n");
-    // Every marker gets a line of its own. The pieces between the dashes are labels and bodies.
-    let lines = text.split("-----").map(|piece| match piece.starts_with("BEGIN ") || piece.starts_with("END ") {
-        true => format!("-----{}-----\n", piece.trim()),
-        false => piece.split_whitespace().flat_map(|word| [word, "\n"]).collect(),
-    });
-    lines.flat_map(String::into_bytes).collect()
+/// Fails for a section that does not start its line, which the parser would silently skip.
+fn pem_text(bytes: &[u8], path: &Path) -> Result<String, Error> {
+    // A chain or a bundle is often several files joined together, each with its own byte-order mark.
+    let text = text::decode_lossy(bytes).map_err(|why| file_error(path, why))?.replace('\u{feff}', "");
+    match text.lines().position(|line| line.rfind("-----BEGIN").is_some_and(|column| column > 0)) {
+        Some(index) => {
+            let line = index + 1;
+            Err(file_error(path, format!("line {line} has something before `-----BEGIN`; start a new line there")))
+        }
+        None => Ok(text),
+    }
 }
 
 /// Returns at least one certificate.
 pub(super) fn certificates(pem: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&normalize(pem)).collect();
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem_text(pem, path)?.as_bytes()).collect();
     // The parser's error quotes the input, and the file may also hold a private key.
     let all = all.map_err(|_| file_error(path, "not PEM; check its BEGIN and END lines and the text between them"))?;
     if all.is_empty() { Err(file_error(path, "contains no PEM certificate")) } else { Ok(all) }

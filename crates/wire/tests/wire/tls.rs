@@ -348,16 +348,12 @@ fn pem_files_are_accepted_as_editors_save_them() {
     let intermediate = ca.intermediate(|_| {});
     let leaf = intermediate.issue(&[NODE_A]);
     let unrelated = Authority::new("two");
-    let encodings: [fn(&str) -> Vec<u8>; 9] = [
+    let encodings: [fn(&str) -> Vec<u8>; 5] = [
         |pem| format!("\u{feff}{pem}").into(),
         |pem| format!("\u{feff}{}", pem.replace('\n', "\r\n")).into(),
         |pem| format!("\u{feff}{pem}").encode_utf16().flat_map(u16::to_le_bytes).collect(),
-        |pem| format!("  {}", pem.replace('\n', " \n  ")).into(),
         |pem| format!("# Zertifikat für a\n{pem}").into(),
-        |pem| pem.trim_end().into(),
-        |pem| pem.replace('\n', " ").into(),
-        |pem| pem.replace('\n', "\\n").into(),
-        |pem| pem.replace(' ', "\u{a0}").into(),
+        |pem| [b"# Zertifikat f\xfcr a\n", pem.as_bytes()].concat(),
     ];
     let dir = TlsDir::new(&leaf, "");
     for (index, encode) in encodings.iter().enumerate() {
@@ -372,6 +368,18 @@ fn pem_files_are_accepted_as_editors_save_them() {
         }
         let loaded = Tls::new(Arc::new(Tcp), dir.files());
         assert!(loaded.is_ok(), "encoding {index}: {:?}", loaded.err());
+    }
+}
+
+#[test]
+fn a_section_that_does_not_start_its_line_is_an_error() {
+    let ca = Authority::new("one");
+    let other = Authority::new("two").pem;
+    for trust in
+        [format!("{}  {other}", ca.pem), format!("{}{other}", ca.pem.trim_end()), ca.pem.repeat(2).replace('\n', " ")]
+    {
+        let message = tls(&ca.issue(&[NODE_A]), &trust).err().unwrap().to_string();
+        assert!(message.contains("before `-----BEGIN`"), "{message}");
     }
 }
 
