@@ -3,6 +3,7 @@
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 
 use kindred_backup::{BackupKey, Error, Location, Name, Restore, S3Settings, Writer};
@@ -102,6 +103,22 @@ fn a_refused_checksum_does_not_hide_the_first_error() {
         (false, _) => (200, UPLOADED.into()),
     });
     assert_advice(&upload(&open(&url, &STATIC_KEY)).unwrap_err(), "the bucket is full");
+}
+
+#[test]
+fn an_unknown_ca_names_the_variable() {
+    let issued = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    let config = rustls::ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
+    let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
+    let config = Arc::new(config.with_single_cert(vec![issued.cert.der().clone()], issued.signing_key.into()).unwrap());
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("https://{}", listener.local_addr().unwrap());
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().map(Result::unwrap) {
+            let _ = rustls::ServerConnection::new(config.clone()).unwrap().complete_io(&mut stream);
+        }
+    });
+    assert_advice(&upload(&open(&url, &STATIC_KEY)).unwrap_err(), "give its PEM file in AWS_CA_BUNDLE");
 }
 
 #[test]
