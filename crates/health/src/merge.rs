@@ -85,18 +85,7 @@ pub fn total<'a>(segments: impl IntoIterator<Item = &'a Segment>) -> Segment {
     sum
 }
 
-/// The totals of the segments that share a key, worst first. A segment without a key is left out.
-pub fn group_by<K: Ord>(segments: &[Segment], key: impl Fn(&Segment) -> Option<K>) -> Vec<(K, Segment)> {
-    let mut groups = BTreeMap::<K, Segment>::new();
-    for (key, segment) in segments.iter().filter_map(|segment| Some((key(segment)?, segment))) {
-        add_counts(groups.entry(key).or_default(), segment);
-    }
-    let mut groups = Vec::from_iter(groups);
-    groups.sort_by(|(_, a), (_, b)| worst_first(a, b));
-    groups
-}
-
-pub fn worst_first(a: &Segment, b: &Segment) -> std::cmp::Ordering {
+pub(crate) fn worst_first(a: &Segment, b: &Segment) -> std::cmp::Ordering {
     b.trouble().total_cmp(&a.trouble()).then((b.attempts(), b.opened).cmp(&(a.attempts(), a.opened)))
 }
 

@@ -42,12 +42,6 @@ pub fn summarize(snapshot: &Snapshot, regions: usize) -> Summary {
     summarize_faults(&windows, &records, regions)
 }
 
-/// Like [`summarize_faults`], with each anomaly as a fault of its own.
-pub fn summarize_recent(windows: &[&Analysis], anomalies: &[Anomaly], regions: usize) -> Summary {
-    let fault = |it: &Anomaly| Fault { severity: it.severity, symptoms: vec![it.clone()], ..Fault::default() };
-    summarize_faults(windows, &anomalies.iter().map(fault).collect::<Vec<_>>(), regions)
-}
-
 /// Describes a cluster that has `regions` regions, from its recent `windows`, shortest first, and its `faults`.
 pub fn summarize_faults(windows: &[&Analysis], faults: &[Fault], regions: usize) -> Summary {
     let empty = Analysis::default();

@@ -9,7 +9,7 @@ use kindred_health::history::History;
 use kindred_health::merge::merge;
 use kindred_health::outcome::Outcome;
 use kindred_health::snapshot::{Anomaly, Baseline, Cohort, SessionCount, SessionEvent, Snapshot, Stage};
-use kindred_health::summary::{Condition, summarize_recent};
+use kindred_health::summary::{Condition, summarize_faults};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 
@@ -130,7 +130,13 @@ impl Cluster {
         });
         let windows = windows.each_ref();
         let anomalies = detect(&windows);
-        let condition = summarize_recent(&windows, &anomalies, 2).condition;
+        let fault = |anomaly: &Anomaly| {
+            let mut fault = kindred_health::faults::Fault::default();
+            fault.severity = anomaly.severity;
+            fault.symptoms = vec![anomaly.clone()];
+            fault
+        };
+        let condition = summarize_faults(&windows, &Vec::from_iter(anomalies.iter().map(fault)), 2).condition;
         (anomalies, condition)
     }
 }
