@@ -25,8 +25,10 @@ use kindred_wire::net::{Net, Tcp};
 use kindred_wire::pb::session::v1::EndReason;
 use kindred_wire::pb::session::v1::why_signed_out_request::Which;
 use kindred_wire::reason::{Reason, Retry};
-use kindred_wire::status::{EXPECTED, INCIDENT, INCIDENT_MESSAGE, POLICY_VERSION, WHY, metadata, tombstone};
-use kindred_wire::tls::{Pattern, Tls};
+use kindred_wire::status::{
+    EXPECTED, INCIDENT, INCIDENT_MESSAGE, POLICY_VERSION, WHY, metadata, root_cause, tombstone,
+};
+use kindred_wire::tls::{Pattern, Tls, TlsFailure};
 
 use crate::keys::KeyFile;
 
@@ -285,8 +287,9 @@ pub fn rpc_error(operation: &str, error: &Error) -> anyhow::Error {
         return match error {
             Error::Status(status) => {
                 let cause = root_cause(status);
-                let advice = connection_advice(&cause);
-                Exit::unavailable(format!("{operation}: no response from the cluster ({cause}); {advice}"))
+                let tls = TlsFailure::of(status);
+                let advice = tls.and_then(tls_advice).unwrap_or_else(|| connection_advice(&cause));
+                Exit::no_response(format!("{operation}: no response from the cluster ({cause}); {advice}"), tls)
             }
             Error::Malformed(_) => {
                 Exit::failed(format!("{operation}: malformed reply ({error}); the node may run a different version"))
@@ -315,20 +318,30 @@ pub fn rpc_error(operation: &str, error: &Error) -> anyhow::Error {
     Exit::from_cluster(code, message, reason.name(), metadata)
 }
 
-/// The next step after a call without a response. The transport's errors reach this crate only as text.
+fn tls_advice(failure: TlsFailure) -> Option<&'static str> {
+    Some(match failure {
+        TlsFailure::OwnIdentityRefused => {
+            "the node refused this client's certificate; its log names the cause, such as tls.roles"
+        }
+        TlsFailure::OwnIssuerUnknown => {
+            "the node does not trust the CA of this client's certificate; use this cluster's files for --tls or --cert"
+        }
+        TlsFailure::PeerIssuerUnknown => {
+            "no CA in --tls or --cacert issued the node's certificate; check that they and --address are for one \
+             cluster"
+        }
+        TlsFailure::NotTls => {
+            "this port does not use TLS; check that --address is a node's listen.gateway, and pass --plaintext only if \
+             the nodes have tls.mode = \"plaintext\""
+        }
+        _ => return None,
+    })
+}
+
+/// The next step after any other call without a response. The resolver, for one, reports its errors only as text.
 fn connection_advice(cause: &str) -> &'static str {
     let has = |text: &str| cause.contains(text);
-    if has("CertificateUnknown") {
-        // The alert that a node sends for a valid certificate without a role.
-        "the node refused this client's certificate; its log names the cause, such as tls.roles"
-    } else if has("UnknownCA") {
-        "the node does not trust the CA of this client's certificate; use this cluster's files for --tls or --cert"
-    } else if has("UnknownIssuer") {
-        "no CA in --tls or --cacert issued the node's certificate; check that they and --address are for one cluster"
-    } else if has("InvalidContentType") {
-        "this port does not use TLS; check that --address is a node's listen.gateway, and pass --plaintext only if the \
-         nodes have tls.mode = \"plaintext\""
-    } else if has("frame with invalid size") {
+    if has("frame with invalid size") {
         "this port does not serve plaintext gRPC; if the nodes use TLS, pass --tls instead of --plaintext, and \
          otherwise check that --address is a node's listen.gateway"
     } else if has("Connection refused") {
@@ -376,17 +389,6 @@ fn refusal_advice(reason: Reason, sent: &str, role: Option<&str>) -> &'static st
         (Reason::SignedOut, _) => " (`kindred companion`), or become the primary (`kindred phone recover ACCOUNT`)",
         _ => "",
     }
-}
-
-/// Returns the innermost error message, such as a TLS failure.
-fn root_cause(status: &tonic::Status) -> String {
-    let mut cause = std::error::Error::source(status);
-    let mut message = status.message().to_owned();
-    while let Some(error) = cause {
-        message = error.to_string();
-        cause = error.source();
-    }
-    message
 }
 
 pub fn refusal_error(operation: &str, refusal: &kindred_wire::pb::error::v1::Refusal) -> anyhow::Error {
@@ -463,16 +465,29 @@ mod tests {
         for (cause, advice) in [
             ("Connection refused (os error 111)", "nothing listens"),
             ("failed to lookup address information: Name or service not known", "does not resolve"),
-            ("received corrupt message of type InvalidContentType", "does not use TLS"),
             ("connection error detected: frame with invalid size", "--tls instead of --plaintext"),
-            ("invalid peer certificate: UnknownIssuer", "no CA in --tls"),
-            ("received fatal alert: UnknownCA", "does not trust the CA"),
-            ("received fatal alert: CertificateUnknown", "tls.roles"),
             ("the attempt timed out", "not an HTTP port"),
             ("broken pipe", "a node logs why"),
         ] {
             let message = rpc_error("test", &Error::from(tonic::Status::unavailable(cause))).to_string();
             assert!(message.contains(cause) && message.contains(advice), "{message}");
+        }
+    }
+
+    #[test]
+    fn tls_advice_fits_the_failure() {
+        use rustls::{AlertDescription, CertificateError, InvalidMessage};
+        for (cause, advice) in [
+            (InvalidMessage::InvalidContentType.into(), "does not use TLS"),
+            (CertificateError::UnknownIssuer.into(), "no CA in --tls"),
+            (rustls::Error::AlertReceived(AlertDescription::UnknownCA), "does not trust the CA"),
+            (rustls::Error::AlertReceived(AlertDescription::CertificateUnknown), "tls.roles"),
+        ] {
+            let status = tonic::Status::from_error(std::io::Error::other(cause.clone()).into());
+            let error = rpc_error("test", &Error::from(status));
+            let exit: &Exit = error.downcast_ref().unwrap();
+            assert!(exit.message.contains(&cause.to_string()) && exit.message.contains(advice), "{exit}");
+            assert!(exit.tls_failure.is_some());
         }
     }
 

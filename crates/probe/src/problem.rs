@@ -5,6 +5,7 @@ use std::error::Error;
 use kindred_wire::convert::Invalid;
 use kindred_wire::reason::Reason;
 use kindred_wire::status::metadata;
+use kindred_wire::tls::TlsFailure;
 use serde::Serialize;
 use tonic::{Code, Status};
 
@@ -97,7 +98,7 @@ impl From<reqwest::Error> for Problem {
             root = source;
         }
         let cause = format!("cannot reach {server}: {root}");
-        if root.to_string().contains("certificate") {
+        if TlsFailure::of(&error).is_some_and(|failure| failure != TlsFailure::NotTls) {
             let advice = "Check the certificate's names, chain and expiry. For a private CA, pass --ca-file.";
             return Self::new("TLS", cause, advice);
         }

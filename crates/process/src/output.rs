@@ -8,6 +8,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, ValueEnum};
 use comfy_table::{CellAlignment, ContentArrangement, Table, TableComponent, presets};
+use kindred_wire::tls::TlsFailure;
 use serde::Serialize;
 use serde_json::json;
 
@@ -65,11 +66,19 @@ pub struct Exit {
     /// The cluster's reason, if it refused or failed a call.
     reason: Option<&'static str>,
     metadata: BTreeMap<String, String>,
+    /// Set if TLS kept a call from reaching the cluster.
+    pub tls_failure: Option<TlsFailure>,
 }
 
 impl Exit {
     pub fn error(code: u8, message: impl Into<String>) -> anyhow::Error {
-        anyhow::Error::new(Self { code, message: message.into(), reason: None, metadata: BTreeMap::new() })
+        anyhow::Error::new(Self {
+            code,
+            message: message.into(),
+            reason: None,
+            metadata: BTreeMap::new(),
+            tls_failure: None,
+        })
     }
 
     /// Creates an error that keeps the cluster's reason and metadata for JSON output.
@@ -79,7 +88,13 @@ impl Exit {
         reason: &'static str,
         metadata: BTreeMap<String, String>,
     ) -> anyhow::Error {
-        anyhow::Error::new(Self { code, message, reason: Some(reason), metadata })
+        anyhow::Error::new(Self { code, message, reason: Some(reason), metadata, tls_failure: None })
+    }
+
+    /// Creates the error of a call that got no response.
+    pub fn no_response(message: String, tls_failure: Option<TlsFailure>) -> anyhow::Error {
+        let code = exit::UNAVAILABLE;
+        anyhow::Error::new(Self { code, message, reason: None, metadata: BTreeMap::new(), tls_failure })
     }
 
     fn reason(&self) -> &'static str {

@@ -4,8 +4,10 @@ use anyhow::{Context as _, bail, ensure};
 use kindred_client::Client;
 use kindred_connect::RpcContext as _;
 use kindred_core::limits::VOTERS_DEFAULT;
+use kindred_process::output::Exit;
 use kindred_wire::caller::Role;
 use kindred_wire::pb::admin::v1::{Machine, NodeState};
+use kindred_wire::tls::TlsFailure;
 use tokio::time::sleep;
 
 use super::status::Task;
@@ -63,10 +65,11 @@ pub(super) async fn refresh(agent: &Agent, client: &Client) -> anyhow::Result<Ve
 
 /// A removed machine can read no list, and sees only the TLS alerts of the others. Their connections often close before
 /// the alert is read, so `alert` keeps it until a round succeeds.
-fn explain_refusal(result: anyhow::Result<()>, alert: &mut Option<&'static str>) -> anyhow::Result<()> {
-    *alert = result.as_ref().err().map(ToString::to_string).and_then(|cause| {
-        let alerts = ["UnknownCA", "UnknownIssuer", "CertificateUnknown", "CertificateRevoked"];
-        alerts.into_iter().find(|it| cause.contains(it)).or(*alert)
+fn explain_refusal(result: anyhow::Result<()>, alert: &mut Option<TlsFailure>) -> anyhow::Result<()> {
+    *alert = result.as_ref().err().and_then(|error| {
+        let failure = error.downcast_ref::<Exit>().and_then(|exit| exit.tls_failure);
+        // An expired certificate is no sign of a removal.
+        failure.filter(|it| it.is_distrust() && *it != TlsFailure::OwnCertificateInvalid).or(*alert)
     });
     let Some(alert) = alert else { return result };
     bail!(
@@ -117,8 +120,8 @@ mod tests {
     #[test]
     fn a_refusal_explains_later_errors_until_a_round_succeeds() {
         let mut alert = None;
-        let explained = [Err("alert: UnknownCA"), Err("broken pipe"), Ok(()), Err("broken pipe")].map(|round| {
-            let result = explain_refusal(round.map_err(anyhow::Error::msg), &mut alert);
+        let explained = [Err(Some(TlsFailure::OwnIssuerUnknown)), Err(None), Ok(()), Err(None)].map(|round| {
+            let result = explain_refusal(round.map_err(|tls| Exit::no_response(String::new(), tls)), &mut alert);
             result.is_err_and(|error| error.to_string().contains("--reset"))
         });
         assert_eq!(explained, [true, true, false, false]);

@@ -16,21 +16,23 @@ const ALERTS: [(AlertDescription, TlsFailure); 6] = [
 ];
 
 /// Why a TLS connection failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TlsFailure {
-    /// The peer answered in another protocol.
+    #[error("the peer does not use TLS")]
     NotTls,
-    /// No CA that this process trusts issued the peer's certificate.
+    #[error("no trusted CA issued the peer's certificate")]
     PeerIssuerUnknown,
-    /// The peer presented a CA's certificate as its own.
+    #[error("the peer presents a CA's certificate as its own")]
     PeerCertificateIsCa,
-    /// The peer's certificate has another fault, such as its dates or names.
+    /// Any other fault, such as its dates or names.
+    #[error("the peer's certificate is not valid")]
     PeerCertificateInvalid,
-    /// No CA that the peer trusts issued this process's certificate.
+    #[error("the peer does not trust the CA of our certificate")]
     OwnIssuerUnknown,
-    /// The peer finds this process's certificate expired or malformed.
+    #[error("the peer finds our certificate expired or malformed")]
     OwnCertificateInvalid,
-    /// This process's certificate is valid, but the peer gives it no role or refuses it.
+    /// The certificate is valid, but has no role there or is on the list of refused ones.
+    #[error("the peer refuses our certificate")]
     OwnIdentityRefused,
 }
 

@@ -6,6 +6,7 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use http::header::{ACCEPT, LOCATION};
 use kindred_probe::{http_client, read_body};
 use kindred_process::text::printable;
+use kindred_wire::tls::TlsFailure;
 use serde_json::Value;
 
 use super::values;
@@ -60,8 +61,9 @@ pub(super) async fn check_keys(url: &str) -> anyhow::Result<()> {
 async fn get(url: &str) -> anyhow::Result<Value> {
     let sent = http_client(None)?.get(url).header(ACCEPT, "application/json").timeout(TIMEOUT).send().await;
     let response = sent.map_err(|error| {
+        let tls = TlsFailure::of(&error);
         let cause = anyhow::Error::new(error).root_cause().to_string();
-        let advice = match cause.contains("UnknownIssuer") {
+        let advice = match tls == Some(TlsFailure::PeerIssuerUnknown) {
             true => "add the provider's CA to /usr/local/share/ca-certificates, and run update-ca-certificates",
             false => "check the URL, and that this machine reaches it without an HTTP proxy",
         };
