@@ -79,8 +79,9 @@ fn client_options(settings: &S3Settings) -> Result<ClientOptions, Error> {
     };
     let invalid = |problem: String| Error::Invalid(format!("AWS_CA_BUNDLE {path}: {problem}"));
     let pem = std::fs::read(path).map_err(|error| invalid(error.to_string()))?;
-    let pem = pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&pem);
-    let certificates = Certificate::from_pem_bundle(pem).ok().filter(|certificates| !certificates.is_empty());
+    let pem = kindred_wire::text::decode_lossy(&pem).map_err(|error| invalid(error.to_string()))?;
+    let certificates =
+        Certificate::from_pem_bundle(pem.as_bytes()).ok().filter(|certificates| !certificates.is_empty());
     let certificates = certificates.ok_or_else(|| invalid("expected PEM certificates".into()))?;
     Ok(certificates.into_iter().fold(options, ClientOptions::with_root_certificate))
 }
