@@ -119,15 +119,17 @@ struct LimitFlags {
     #[arg(long, value_name = "COUNT", env = "KINDRED_GATEWAY_MAX_CONNECTIONS_PER_ADDRESS",
           default_value_t = Limits::DEFAULT.connections_per_address_max, value_parser = up_to::<usize>(1_000_000))]
     max_connections_per_address: usize,
-    /// Most ordinary calls in progress [default: 8192]
+    /// Most ordinary calls in progress.
     ///
     /// Some calls are counted separately, so that one kind cannot crowd out another. New pairings have an allowance of
     /// the same size. Unlinks and renewals each have one of half the size.
-    #[arg(long, value_name = "COUNT", env = "KINDRED_GATEWAY_MAX_REQUESTS", value_parser = up_to::<usize>(1_000_000))]
-    max_requests: Option<usize>,
-    /// Most open streams. Each connected device holds one [default: --max-requests if it is set, or else 262144]
-    #[arg(long, value_name = "COUNT", env = "KINDRED_GATEWAY_MAX_STREAMS", value_parser = up_to::<usize>(1_000_000))]
-    max_streams: Option<usize>,
+    #[arg(long, value_name = "COUNT", env = "KINDRED_GATEWAY_MAX_REQUESTS",
+          default_value_t = Limits::DEFAULT.requests_max, value_parser = up_to::<usize>(1_000_000))]
+    max_requests: usize,
+    /// Most open streams. Each connected device holds one.
+    #[arg(long, value_name = "COUNT", env = "KINDRED_GATEWAY_MAX_STREAMS",
+          default_value_t = Limits::DEFAULT.streams_max, value_parser = up_to::<usize>(1_000_000))]
+    max_streams: usize,
     /// Most account watches that start in one batch.
     ///
     /// The gateway finds the size that it and the nodes can take, so this limit rarely matters.
@@ -168,9 +170,6 @@ struct LimitFlags {
     max_drain_time: u64,
 }
 
-// The help texts state these defaults.
-const _: () = assert!(Limits::DEFAULT.requests_max == 8_192 && Limits::DEFAULT.streams_max == 262_144);
-
 fn up_to<T: TryFrom<u64>>(max: u64) -> RangedU64ValueParser<T> {
     RangedU64ValueParser::new().range(1..=max)
 }
@@ -201,9 +200,8 @@ impl ConfigFlags {
                 body_bytes_max: limits.max_body_bytes,
                 connections_max: limits.max_connections,
                 connections_per_address_max: limits.max_connections_per_address,
-                requests_max: limits.max_requests.unwrap_or(Limits::DEFAULT.requests_max),
-                // In release 0.2.0, --max-requests also limits the streams.
-                streams_max: limits.max_streams.or(limits.max_requests).unwrap_or(Limits::DEFAULT.streams_max),
+                requests_max: limits.max_requests,
+                streams_max: limits.max_streams,
                 reconnects_max: limits.max_reconnects,
                 requests_per_address_max: limits.max_requests_per_address,
                 requests_per_minute: limits.requests_per_minute,

@@ -218,8 +218,8 @@ async fn sizes_connections_streams_and_rates_are_limited() {
             get_cluster(&gateway.browser()).await.unwrap();
         }
 
-        let flags =
-            "--max-requests 2 --max-requests-per-address 1 --anonymous-writes-per-minute 1 --requests-per-minute 3";
+        let flags = "--max-requests 2 --max-streams 2 --max-requests-per-address 1 --anonymous-writes-per-minute 1 \
+             --requests-per-minute 3";
         let gateway = site.gateway(&format!("{OPEN_WITH_BEARER_TOKENS} --trusted-proxy 127.0.0.1 {flags}")).await;
         let [first, second, third] = ["192.0.2.1", "192.0.2.2", "192.0.2.3"]
             .map(|client| gateway.browser().with("x-forwarded-for", client).bearer(&token));
