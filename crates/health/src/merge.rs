@@ -85,10 +85,6 @@ pub fn total<'a>(segments: impl IntoIterator<Item = &'a Segment>) -> Segment {
     sum
 }
 
-pub(crate) fn worst_first(a: &Segment, b: &Segment) -> std::cmp::Ordering {
-    b.trouble().total_cmp(&a.trouble()).then((b.attempts(), b.opened).cmp(&(a.attempts(), a.opened)))
-}
-
 pub(crate) fn add_segments(sum: &mut Segments, segments: &[Segment]) {
     segments.iter().for_each(|segment| add_counts(sum.entry(SegmentKey::of(segment)).or_default(), segment));
 }

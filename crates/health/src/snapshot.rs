@@ -187,12 +187,6 @@ impl Segment {
     pub fn attempts(&self) -> u64 {
         self.linked.saturating_add(self.failed())
     }
-
-    /// Ranks groups by all outcomes. Each counts in proportion to the rate that is normal for it.
-    pub fn trouble(&self) -> f64 {
-        let score = |it: Outcome| failure_score(it.count(self), it.total(self)) / it.normal_rate_max();
-        Outcome::OF_PAIRINGS.into_iter().filter(|outcome| *outcome != Outcome::HandoffNotBegun).map(score).sum()
-    }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

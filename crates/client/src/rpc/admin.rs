@@ -64,7 +64,7 @@ impl Client {
 }
 
 impl AccountExport {
-    /// Whether the batches so far have all deleted accounts. A node that runs release 0.1.0 omits them.
+    /// Whether the batches so far have all deleted accounts. If not, the export is incomplete.
     pub fn includes_deleted(&self) -> bool {
         self.includes_deleted
     }
