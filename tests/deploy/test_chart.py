@@ -161,11 +161,9 @@ def test_an_image_tag_of_digits_is_kept(tag: str) -> None:
     assert pod_spec(objects, "kindred")["containers"][0]["image"] == f"kindred:{tag}"
 
 
-def test_images_come_from_their_repositories() -> None:
-    oidc = EVERYTHING["oidc"] | {"repository": "registry/provider"}
-    objects = render(EVERYTHING | {"image": {"repository": "registry/server", "tag": "a"}, "oidc": oidc})
-    images = [pod_spec(objects, name)["containers"][0]["image"] for name in ("kindred", "kindred-oidc")]
-    assert images == ["registry/server:a", "registry/provider:a"]
+def test_the_image_comes_from_its_repository() -> None:
+    objects = render({"image": {"repository": "registry/server", "tag": "a"}})
+    assert pod_spec(objects, "kindred")["containers"][0]["image"] == "registry/server:a"
 
 
 def test_an_image_tag_that_a_file_gives_as_a_number_is_kept() -> None:

@@ -18,6 +18,11 @@ OIDC = {"enabled": True, "issuer": "https://login.invalid/qr", "config": CONFIG}
 VALUES: Object = {"gateway": EVERYTHING["gateway"], "backend": {"enabled": True}, "oidc": OIDC}
 
 
+def test_the_image_comes_from_its_repository() -> None:
+    objects = render(VALUES | {"image": {"tag": "a"}, "oidc": OIDC | {"repository": "registry/provider"}})
+    assert pod_spec(objects, "kindred-oidc")["containers"][0]["image"] == "registry/provider:a"
+
+
 def test_the_provider_accepts_its_configuration(tmp_path: Path) -> None:
     objects = render(VALUES)
     [trust] = [volume["secret"] for volume in pod_spec(objects, "kindred-oidc")["volumes"] if "secret" in volume]
