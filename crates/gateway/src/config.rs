@@ -176,7 +176,7 @@ impl Limits {
         drain_time_max: Duration::from_secs(10),
     };
 
-    /// The connections to one node that suffice for `requests_max` calls, and as many watches that have their own stream.
+    /// The connections to one node that suffice for `requests_max` calls, and as many unshared watch streams.
     pub fn connections_per_node(&self) -> usize {
         self.requests_max / crate::cluster::pool::CALLS_PER_CONNECTION_MAX + 1
     }
