@@ -81,18 +81,18 @@ pub(crate) async fn closed_loop(
         anyhow::Ok(())
     });
     future::try_join_all(workers).await?;
-    Ok(Throughput::of(&finished.into_inner()))
+    Ok(Throughput::of(&finished.into_inner(), in_flight))
 }
 
 impl Throughput {
     /// `calls` has the start and the end of each call, in the order of their ends.
-    fn of(calls: &[(Duration, Duration)]) -> Self {
+    fn of(calls: &[(Duration, Duration)], in_flight: usize) -> Self {
         let last_start = calls.iter().map(|(sent, _)| *sent).max().unwrap_or_default();
         let warm_up = calls.len() / WARMUP_DIVISOR;
         let steady_end = calls.partition_point(|(_, ended)| *ended <= last_start);
         let (from, measured) = match calls.get(warm_up..steady_end) {
-            Some([(_, from), rest @ ..]) if rest.len() > warm_up => (*from, rest),
-            // So few calls never reach a steady state.
+            Some([(_, from), rest @ ..]) if warm_up >= in_flight => (*from, rest),
+            // So few calls end in waves, and a part of the run would misstate their rate.
             _ => (Duration::ZERO, calls),
         };
         let until = measured.last().map_or(from, |(_, ended)| *ended);
@@ -151,12 +151,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn closed_loop_that_starts_all_calls_at_once_measures_them_all() {
+    async fn closed_loop_with_few_waves_of_calls_measures_them_all() {
         let call = async |_, _| {
             sleep(500 * MS).await;
             Ok(())
         };
-        assert_eq!(closed_loop(64, RunLength::Calls(10), call).await.unwrap().per_second, 20.0);
+        assert_eq!(closed_loop(50, RunLength::Calls(150), call).await.unwrap().per_second, 100.0);
     }
 
     #[tokio::test]
