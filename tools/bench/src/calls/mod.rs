@@ -73,7 +73,7 @@ pub(crate) struct CompareArgs {
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct Sizes {
     /// Accounts in the store.
-    #[arg(long, default_value_t = 20_000, value_parser = value_parser!(u32).range(2_000..=100_000_000))]
+    #[arg(long, default_value_t = 10_000, value_parser = value_parser!(u32).range(2_000..=100_000_000))]
     pub(crate) accounts: u32,
     /// Links to measure, of which at most 20,000 are made, because their tickets expire. Half as many pairings run.
     #[arg(long, default_value_t = 6_000, value_parser = value_parser!(u32).range(10..=1_000_000))]
