@@ -44,10 +44,17 @@ pub fn exec(tool: &str, arguments: &[OsString]) -> anyhow::Result<()> {
             let error = Command::new(program).args(arguments).env(SERVER_BINARY_VAR, &this).exec();
             format!("cannot run {}: {error}", program.display())
         }
-        None => format!(
-            "{name} was not found beside {} or on PATH; build it with `make build`, or copy it from the same release",
-            this.display()
-        ),
+        None => {
+            let install = match tool {
+                "sim" => "RUSTFLAGS='--cfg tokio_unstable' cargo install --locked --git URL kindred-simulations",
+                _ => "cargo install --locked --git URL kindred",
+            };
+            format!(
+                "{name} was not found beside {} or on PATH; copy it from the same release, or run `{install}` with \
+                 the repository's address as URL",
+                this.display()
+            )
+        }
     };
     Err(Exit::usage(message))
 }

@@ -25,11 +25,12 @@ fn a_tool_receives_the_arguments_and_the_server_path_and_sets_the_exit_code() {
 }
 
 #[test]
-fn a_missing_tool_is_a_usage_error_that_says_how_to_build_it() {
+fn a_missing_tool_is_a_usage_error_that_names_the_installation_step_of_the_readme() {
     let output = run("kindred-demo", &["sim", "run"]);
     let error = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(2), "{error}");
-    assert!(error.contains("make build"), "{error}");
+    let step = error.split('`').nth(1).unwrap();
+    assert!(step.ends_with("kindred-simulations") && include_str!("../../../../README.md").contains(step), "{error}");
 }
 
 #[test]
