@@ -7,7 +7,7 @@ pub enum Error {
     Invalid(String),
     #[error("the backup is truncated or was altered: {0}")]
     Damaged(String),
-    #[error("the backup was encrypted with another key, or its header was altered; check --backup-key")]
+    #[error("the backup was encrypted with another key, or its header was altered")]
     WrongKey,
     #[error("the backup has format version {0}, which this release cannot read; use a later release")]
     UnknownVersion(u32),

@@ -24,7 +24,7 @@ pub use file::{Reader, Writer};
 pub use key::{BackupKey, NodeKey};
 pub use location::{Backup, Listing, LocalCopy, Location, PartReader, PartWriter, Pruned, Restore, S3Settings, Upload};
 pub use manifest::{Manifest, Part};
-pub use name::{Name, PartKind, PartName, RestorePlan};
+pub use name::{Name, PartKind, PartName, RestorePlan, is_own_file};
 
 /// Largest message in a backup, before compression.
 pub const MESSAGE_BYTES_MAX: usize = 16 << 20;

@@ -12,6 +12,12 @@ const EXTENSION: &str = ".kindred.age";
 /// The end of the year 9999, the last time that RFC 3339 can write.
 const TIME_MS_MAX: u64 = 253_402_300_799_999;
 
+/// Whether Kindred has written the entry of a location that has this name, even if the entry is unfinished.
+pub fn is_own_file(name: &str) -> bool {
+    let is_cluster = |id: &str| unhex(id).is_some_and(|bytes| ClusterId::from_slice(&bytes).is_some());
+    name.contains(EXTENSION) || name.split_once('.').is_some_and(|(id, _)| is_cluster(id))
+}
+
 /// `TIME_CLUSTER_INCARNATION.kindred.age`. Names sort by time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Name {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{anyhow, bail};
 use kindred_core::limits::{EVENT_RETENTION_MS_DEFAULT, EVENT_RETENTION_MS_MAX, WEBHOOKS_MAX};
 use kindred_process::duration;
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use super::{Config, OFF};
 
@@ -50,7 +50,6 @@ impl Events {
 #[serde(deny_unknown_fields)]
 pub struct Webhook {
     /// The `https://` or `http://` URL to which each event is posted. A redirect counts as a failed delivery.
-    #[serde(serialize_with = "without_secrets")]
     pub url: String,
     /// The path of a file with 1 to 8 signing secrets, one per line, as from `echo whsec_$(openssl rand -base64 32)`. A
     /// delivery has one signature for each secret, so you can add a new secret before you remove the old one. The node
@@ -68,7 +67,7 @@ pub struct Webhook {
 }
 
 /// Hides the URL's credentials and query from `kindred config show`.
-fn without_secrets<S: Serializer>(url: &str, serializer: S) -> Result<S::Ok, S::Error> {
+pub(super) fn without_secrets(url: &str) -> String {
     let scheme = ["https://", "http://"].into_iter().find(|scheme| url.starts_with(scheme)).unwrap_or_default();
     let start = url.rfind('@').unwrap_or(scheme.len());
     let end = url.find('?').unwrap_or(url.len());
@@ -76,7 +75,7 @@ fn without_secrets<S: Serializer>(url: &str, serializer: S) -> Result<S::Ok, S::
     // An unescaped `?` in a password or `@` in a query leaves nothing that is known to be public.
     let public = url.get(start..end).unwrap_or_default();
     let parts = [scheme, hidden(start > scheme.len(), "***"), public, hidden(end < url.len(), "?***")];
-    serializer.serialize_str(&parts.concat())
+    parts.concat()
 }
 
 impl Config {

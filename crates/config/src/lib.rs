@@ -22,6 +22,7 @@ pub mod region_keys;
 pub mod show;
 mod tls;
 mod upgrade;
+mod write;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -479,7 +480,7 @@ impl Telemetry {
     }
 
     fn log_filter(&self) -> anyhow::Result<LogFilter> {
-        LogFilter::parse_or_default(&self.log).map_err(|cause| anyhow!("telemetry.log: {cause}"))
+        LogFilter::parse(&self.log).map_err(|cause| anyhow!("telemetry.log: {cause}"))
     }
 }
 

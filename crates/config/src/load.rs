@@ -24,7 +24,7 @@ const DURATIONS: [(&str, &str); 12] = [
     ("raft", "heartbeat"),
     ("tls", "reload_interval"),
 ];
-const RAFT_TIMINGS: [&str; 3] = ["raft.heartbeat_ms", "raft.election_min_ms", "raft.election_max_ms"];
+pub(super) const RAFT_TIMINGS: [&str; 3] = ["raft.heartbeat_ms", "raft.election_min_ms", "raft.election_max_ms"];
 
 /// Flags that override the file and the environment.
 #[derive(Debug, Default, clap::Args)]
@@ -91,7 +91,7 @@ pub(super) fn merge(text: &str, environment: config::Environment, overrides: &Ov
     let merged = builder.build()?;
     // The timings constrain each other, so one that is set could contradict the multi-region values of the others.
     let has_timings = RAFT_TIMINGS.iter().any(|key| merged.get::<Value>(key).is_ok());
-    let mut config: Config = merged.try_deserialize().map_err(with_hint)?;
+    let mut config: Config = merged.try_deserialize()?;
     if config.cluster.regions.len() > 1 && !has_timings {
         config.raft = config.raft.with_multi_region_timings();
     }
@@ -154,14 +154,6 @@ fn insert_peer(peers: &mut Map<String, Value>, name: String, value: Value) -> an
             Ok(())
         }
     }
-}
-
-fn with_hint(error: config::ConfigError) -> anyhow::Error {
-    let message = error.to_string();
-    if !message.contains("`ticket_keys`") {
-        return error.into();
-    }
-    anyhow!("{message}: remove this key; the cluster generates its own ticket keys (docs/how-to/rotate-keys.md)")
 }
 
 /// Selects only `KINDRED_SECTION__KEY` variables. Others, such as `KINDRED_ADDRESS` and `KINDRED_CONFIG`, set flags.

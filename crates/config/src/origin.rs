@@ -10,6 +10,7 @@ use config::{Value as Layer, ValueKind};
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::events::without_secrets;
 use super::load::{environment, merge, normalize, read};
 use super::{Config, Mode, OFF, Overrides};
 
@@ -83,7 +84,9 @@ fn explain(file: &Path, overrides: &Overrides) -> anyhow::Result<(Config, Vec<En
         layers.push((origin, normalize(environment([(name, value)].into_iter())?)?.cache));
     }
     let mut leaves = Vec::new();
-    flatten(Vec::new(), serde_json::to_value(&config)?, &mut leaves);
+    let mut shown = config.clone();
+    shown.webhooks.values_mut().for_each(|webhook| webhook.url = without_secrets(&webhook.url));
+    flatten(Vec::new(), serde_json::to_value(shown)?, &mut leaves);
     let flags = overrides.values();
     let entries = leaves.into_iter().map(|(path, value)| {
         let key = path.join(".");

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use kindred_client::{env, request_id};
 use kindred_core::id::{AccountId, KeyType, RequestId, SessionId, hex, unhex};
-use kindred_process::files::write_secret;
+use kindred_process::files;
 use kindred_process::output::Exit;
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 pub struct KeyFile {
     /// Secret key; 32 bytes in hex.
     secret: String,
-    /// The type of `secret`. Omitted for Ed25519, so that the first release still reads the file.
+    /// The type of `secret`. Omitted for Ed25519.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     key_type: Option<String>,
     /// The replacement key, while a rotation is in progress.
@@ -74,7 +74,7 @@ impl KeyFile {
             pending: None,
             path: path.to_owned(),
         };
-        write_secret(path, &serde_json::to_string_pretty(&file)?)?;
+        files::write_secret(path, &serde_json::to_string_pretty(&file)?)?;
         Ok(file)
     }
 
@@ -101,12 +101,8 @@ impl KeyFile {
 
     /// Replaces the file atomically.
     pub fn save(&self) -> anyhow::Result<()> {
-        let next = self.path.with_extension("new");
-        if next.exists() {
-            std::fs::remove_file(&next).with_context(|| format!("remove {}", next.display()))?;
-        }
-        write_secret(&next, &serde_json::to_string_pretty(self)?)?;
-        std::fs::rename(&next, &self.path).with_context(|| format!("write {}", self.path.display()))
+        let written = files::replace(&self.path, serde_json::to_string_pretty(self)?, files::PRIVATE);
+        written.with_context(|| format!("cannot write {}", self.path.display()))
     }
 
     /// Returns the request id for an operation, persisting it before use. Reuses the previous id if the same operation

@@ -8,14 +8,14 @@ use kindred_core::limits::SWEEP_MAX;
 use kindred_process::output::{self, Exit, Output, table, timestamp};
 use kindred_process::progress::{bar, spinner};
 use kindred_process::text::printable;
-use kindred_reports::records::{json_list, session_device, session_json};
+use kindred_reports::idle::{self, Due, Sweep, SweepCounts};
+use kindred_reports::records::{session_device, session_json};
 use kindred_wire::convert;
 use kindred_wire::convert::bundle::decode_bundle;
 use kindred_wire::pb::admin::v1 as pb;
 use kindred_wire::pb::admin::v1::swept_session::What;
 use kindred_wire::pb::session::v1::{Role, SessionRecord};
 use kindred_wire::reason::Reason;
-use serde_json::{Value, json};
 
 use super::export::format_account;
 
@@ -79,33 +79,20 @@ impl Scan {
     }
 }
 
-#[derive(Debug, Default, serde::Serialize)]
-struct SweepCounts {
-    warned: usize,
-    ended: usize,
-    /// Sessions left alone because they were active since the scan or had already ended.
-    spared: usize,
-    refused: usize,
-    /// Sessions left alone because an incident affects their account's home region.
-    paused: usize,
-    #[serde(skip)]
-    paused_because: String,
-}
-
 pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result<()> {
     let scan = scan(client).await?;
     let ending = scan.ending;
     let is_too_many = args.apply && ending > args.max;
     let counts = if args.apply && !is_too_many { Some(sweep(client, &scan.found).await?) } else { None };
     match output {
-        Output::Json => output::json(&json!({
-            "accounts": scan.accounts,
-            "skipped": scan.skipped,
-            "idle": json_list(&scan.found, idle_json),
-            "omitted": scan.omitted,
-            "ending": ending,
-            "done": counts,
-        }))?,
+        Output::Json => output::json(&Sweep {
+            accounts: scan.accounts,
+            skipped: scan.skipped,
+            idle: scan.found.iter().map(IdleSession::report).collect(),
+            omitted: scan.omitted,
+            ending,
+            done: counts.clone(),
+        })?,
         Output::Table => print(&scan, counts.as_ref()),
     }
     if is_too_many {
@@ -178,12 +165,11 @@ async fn sweep(client: &Client, found: &[IdleSession]) -> anyhow::Result<SweepCo
     Ok(counts)
 }
 
-fn idle_json(idle: &IdleSession) -> Value {
-    json!({
-        "account": format_account(&idle.account),
-        "session": session_json(&idle.record),
-        "due": if idle.ends() { "end" } else { "warning" },
-    })
+impl IdleSession {
+    fn report(&self) -> idle::IdleSession {
+        let due = if self.ends() { Due::End } else { Due::Warning };
+        idle::IdleSession { account: format_account(&self.account), session: session_json(&self.record), due }
+    }
 }
 
 fn print(scan: &Scan, counts: Option<&SweepCounts>) {

@@ -11,6 +11,7 @@ use kindred_client::Client;
 use kindred_connect::RpcContext as _;
 use kindred_connect::import::{install, install_deleted, install_others};
 use kindred_core::id::{ClusterId, hex};
+use kindred_process::files;
 use kindred_process::output::{self, Exit, Output, fields};
 use kindred_process::progress::bar;
 use kindred_wire::pb::admin::v1::ExportAccountsReply;
@@ -257,10 +258,8 @@ impl Progress {
     }
 
     fn save(&self) -> anyhow::Result<()> {
-        let next = self.path.with_extension("import.new");
-        let text = serde_json::to_string_pretty(self)?;
-        std::fs::write(&next, text).with_context(|| format!("write {}", next.display()))?;
-        std::fs::rename(&next, &self.path).with_context(|| format!("write {}", self.path.display()))
+        let written = files::replace(&self.path, serde_json::to_string_pretty(self)?, files::PUBLIC);
+        written.with_context(|| format!("write {}", self.path.display()))
     }
 
     pub(crate) fn total(&self) -> u64 {

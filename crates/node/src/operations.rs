@@ -204,6 +204,22 @@ pub fn probe_response<T: AsRef<str>>(what: &str, reasons: &[T]) -> ProbeResponse
     json_response(status(lines.is_empty()), &serde_json::json!({ what: lines.is_empty(), "why": lines }))
 }
 
+/// The body of `/readyz`.
+#[derive(serde::Serialize, serde::Deserialize)]
+pub struct ReadyBody {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    degraded: Option<Vec<String>>,
+    ready: bool,
+    pub why: Vec<String>,
+}
+
+impl ReadyBody {
+    fn respond(why: Vec<String>, degraded: Option<Vec<String>>) -> ProbeResponse {
+        let ready = why.is_empty();
+        json_response(status(ready), &serde_json::json!(Self { degraded, ready, why }))
+    }
+}
+
 /// Builds the response of `/readyz`: from the `strict` reasons, or with `?allow=degraded` from `answer`.
 pub fn ready_response(
     uri: &Uri,
@@ -211,11 +227,10 @@ pub fn ready_response(
     answer: impl FnOnce() -> Answer,
 ) -> ProbeResponse {
     match uri.query().unwrap_or_default().split('&').find_map(|parameter| parameter.strip_prefix("allow=")) {
-        None => probe_response("ready", &strict()),
+        None => ReadyBody::respond(strict(), None),
         Some("degraded") => {
             let Answer { why, degraded } = answer();
-            let is_ready = why.is_empty();
-            json_response(status(is_ready), &serde_json::json!({ "ready": is_ready, "why": why, "degraded": degraded }))
+            ReadyBody::respond(why, Some(degraded))
         }
         Some(_) => {
             let why = ["the only value of the parameter `allow` is `degraded`"];

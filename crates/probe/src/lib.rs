@@ -9,7 +9,7 @@ pub mod limits;
 mod login;
 pub mod metrics;
 mod problem;
-mod report;
+pub mod report;
 mod round;
 mod transport;
 

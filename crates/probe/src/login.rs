@@ -68,7 +68,7 @@ fn read(flag: &str, path: &Path) -> Result<String, Problem> {
 }
 
 fn parse_jwt(text: &str, source: &str) -> Result<String, Problem> {
-    let jwt = text.trim_start_matches('\u{feff}').trim();
+    let jwt = text.trim();
     let jwt = jwt.strip_prefix("Bearer ").unwrap_or(jwt).trim_matches('"');
     let is_base64 = jwt.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.=".contains(&byte));
     if !is_base64 || jwt.split('.').count() != 3 || text.len() > LOGIN_BYTES_MAX {
@@ -103,7 +103,7 @@ async fn run(command: &str) -> Result<String, Problem> {
             return Err(problem(format!("--login-command ended with {status}; run it in a shell to see its error")));
         }
     }
-    Ok(String::from_utf8_lossy(&output).into_owned())
+    Ok(kindred_wire::text::decode_lossy(&output).unwrap_or_default())
 }
 
 /// The client credentials grant (RFC 6749, section 4.4).
@@ -159,7 +159,7 @@ impl OAuthClient {
             .finish();
         let request = request.header(CONTENT_TYPE, "application/x-www-form-urlencoded").body(form);
         let response = request.header(ACCEPT, "application/json").send().await;
-        let response = response.map_err(|error| Problem { reason: "LOGIN", ..Problem::from(error) })?;
+        let response = response.map_err(|error| Problem { reason: "LOGIN".into(), ..Problem::from(error) })?;
         Ok((response.status(), serde_json::from_slice(&read_body(response).await).unwrap_or_default()))
     }
 }
@@ -184,7 +184,7 @@ mod tests {
                 Err(problem) => assert!(!problem.cause.contains("hunter2"), "{text}"),
             }
         }
-        assert_eq!(parse_jwt("\u{feff}\"a.b.c\"\r\n", "it").unwrap(), "a.b.c");
+        assert_eq!(parse_jwt("\"a.b.c\"\r\n", "it").unwrap(), "a.b.c");
     }
 
     #[test]

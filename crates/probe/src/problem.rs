@@ -6,7 +6,7 @@ use kindred_wire::convert::Invalid;
 use kindred_wire::reason::Reason;
 use kindred_wire::status::metadata;
 use kindred_wire::tls::TlsFailure;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tonic::{Code, Status};
 
 const CAUSE_CHARS_MAX: usize = 600;
@@ -14,20 +14,21 @@ const CAUSE_CHARS_MAX: usize = 600;
 pub(super) const CHECK_CLUSTER: &str = "Run `kindred ctl status` and `kindred ctl health`.";
 pub(super) const CHECK_ROUTE: &str = "Check the URL, its DNS record, the load balancer and the servers behind it.";
 
-#[derive(Clone, Debug, Serialize, thiserror::Error)]
+#[derive(Clone, Debug, Serialize, Deserialize, thiserror::Error)]
 #[error("{cause}")]
-pub(super) struct Problem {
+pub struct Problem {
     /// The cluster's reason, or one of the probe's own.
-    pub(super) reason: &'static str,
-    pub(super) cause: String,
-    pub(super) advice: &'static str,
+    pub(super) reason: String,
+    pub cause: String,
+    pub advice: String,
 }
 
 impl Problem {
     /// `cause` may quote a server, so it is shortened and kept on one line.
     pub(super) fn new(reason: &'static str, cause: impl AsRef<str>, advice: &'static str) -> Self {
         let cause = cause.as_ref().trim().chars().take(CAUSE_CHARS_MAX);
-        Self { reason, cause: cause.map(|c| if c.is_control() { ' ' } else { c }).collect(), advice }
+        let cause = cause.map(|c| if c.is_control() { ' ' } else { c }).collect();
+        Self { reason: reason.to_owned(), cause, advice: advice.to_owned() }
     }
 
     pub(super) fn unexpected(cause: impl AsRef<str>) -> Self {

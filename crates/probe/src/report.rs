@@ -1,11 +1,11 @@
 //! The result of a round, as text and JSON.
 
 use kindred_process::output::{fields, timestamp};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::problem::Problem;
 
-#[derive(Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Step {
     SignIn,
@@ -31,27 +31,27 @@ impl Step {
     }
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, Deserialize)]
 pub(super) struct StepResult {
     pub(super) step: Step,
     pub(super) ok: bool,
     pub(super) duration_ms: u64,
 }
 
-#[derive(Serialize)]
-pub(super) struct Failure {
+#[derive(Serialize, Deserialize)]
+pub struct Failure {
     pub(super) step: Step,
     #[serde(flatten)]
-    pub(super) problem: Problem,
+    pub problem: Problem,
 }
 
-#[derive(Serialize)]
-pub(super) struct Report {
+#[derive(Serialize, Deserialize)]
+pub struct Report {
     pub(super) ok: bool,
     pub(super) started_at_ms: u64,
     /// The steps that ran.
     pub(super) steps: Vec<StepResult>,
-    pub(super) failure: Option<Failure>,
+    pub failure: Option<Failure>,
 }
 
 impl Report {

@@ -82,12 +82,6 @@ impl LogFilter {
         Ok(Self { directives: directives.join(","), unknown_targets })
     }
 
-    /// Like [`Self::parse`], but a filter that release 0.1.0 accepted is replaced by [`DEFAULT`], with a warning.
-    pub fn parse_or_default(text: &str) -> Result<Self, String> {
-        let default = || Self { directives: DEFAULT.to_owned(), unknown_targets: vec![text.to_owned()] };
-        Self::parse(text).or_else(|cause| EnvFilter::try_new(text).map(|_| default()).map_err(|_| cause))
-    }
-
     pub fn warnings(&self) -> impl Iterator<Item = String> {
         let warning = |target| format!("`{target}` is neither a level nor a module that logs, so it has no effect");
         self.unknown_targets.iter().map(warning)

@@ -5,14 +5,17 @@ use std::ffi::OsString;
 use std::fmt::Display;
 use std::io::Write as _;
 use std::process::ExitCode;
+use std::time::{Duration, UNIX_EPOCH};
 
 use clap::{Parser, ValueEnum};
 use comfy_table::{CellAlignment, ContentArrangement, Table, TableComponent, presets};
 use kindred_wire::tls::TlsFailure;
-use serde::Serialize;
-use serde_json::json;
+use serde::{Deserialize, Serialize};
 
 use crate::text::{inert_line, inert_lines};
+
+/// The end of the year 9999, the last time that RFC 3339 can write.
+const TIME_MS_MAX: u64 = 253_402_300_799_999;
 
 /// Output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Default)]
@@ -56,6 +59,8 @@ pub mod exit {
     pub const UNAVAILABLE: u8 = 4;
 }
 
+const CAUSE: &str = "cause";
+
 /// An error that carries its exit code.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
@@ -97,6 +102,23 @@ impl Exit {
         anyhow::Error::new(Self { code, message, reason: None, metadata: BTreeMap::new(), tls_failure })
     }
 
+    /// Creates an error whose cause a parent process can show with advice of its own.
+    pub fn with_advice(code: u8, cause: impl Display, advice: &str) -> anyhow::Error {
+        let metadata = BTreeMap::from([(CAUSE.to_owned(), cause.to_string())]);
+        anyhow::Error::new(Self {
+            code,
+            message: format!("{cause}; {advice}"),
+            reason: None,
+            metadata,
+            tls_failure: None,
+        })
+    }
+
+    /// The cause that was given to [`Self::with_advice`].
+    pub fn cause(&self) -> Option<&str> {
+        self.metadata.get(CAUSE).map(String::as_str)
+    }
+
     fn reason(&self) -> &'static str {
         self.reason.unwrap_or(match self.code {
             exit::USAGE => "USAGE",
@@ -124,6 +146,32 @@ impl Exit {
     }
 }
 
+/// The last line of standard error of a command that fails with JSON output.
+#[derive(Serialize, Deserialize)]
+pub struct ErrorLine {
+    error: ErrorFields,
+}
+
+#[derive(Serialize, Deserialize)]
+struct ErrorFields {
+    exit_code: u8,
+    message: String,
+    metadata: BTreeMap<String, String>,
+    reason: String,
+}
+
+impl From<ErrorLine> for Exit {
+    fn from(ErrorLine { error }: ErrorLine) -> Self {
+        Self {
+            code: error.exit_code,
+            message: error.message,
+            reason: None,
+            metadata: error.metadata,
+            tls_failure: None,
+        }
+    }
+}
+
 /// Prints an error on one line and maps the result to an exit code.
 pub fn finish(result: anyhow::Result<()>) -> ExitCode {
     let Err(error) = result else { return ExitCode::from(exit::OK) };
@@ -141,8 +189,8 @@ pub fn print_error(program: &str, code: u8, reason: &str, error: &anyhow::Error)
         Output::Table => format!("{program}: {message}"),
         Output::Json => {
             let metadata = error.downcast_ref::<Exit>().map(|exit| exit.metadata.clone()).unwrap_or_default();
-            json!({ "error": { "reason": reason, "exit_code": code, "message": message, "metadata": metadata } })
-                .to_string()
+            let error = ErrorFields { exit_code: code, message, metadata, reason: reason.to_owned() };
+            serde_json::to_string(&ErrorLine { error }).unwrap_or_default()
         }
     };
     // If standard error is closed, the exit code must still be right.
@@ -200,12 +248,16 @@ pub fn thousands(number: u64) -> String {
     text
 }
 
-/// Formats a duration: `3.2 s`, `4 min 20 s`, `2 h 5 min`.
+/// Formats a duration for reading: `250 ms`, `3.2 s`, `4 min 20 s`, `2 h`, `7 days`.
 pub fn duration(ms: u64) -> String {
     let s = ms / 1000;
     match s {
-        0..60 => format!("{}.{} s", s, ms % 1000 / 100),
+        0 => format!("{ms} ms"),
+        1..60 => format!("{} s", (ms / 100) as f64 / 10.0),
+        60..3600 if s.is_multiple_of(60) => format!("{} min", s / 60),
         60..3600 => format!("{} min {} s", s / 60, s % 60),
+        172_800.. if s.is_multiple_of(86_400) => format!("{} days", s / 86_400),
+        _ if (s / 60).is_multiple_of(60) => format!("{} h", s / 3600),
         _ => format!("{} h {} min", s / 3600, s / 60 % 60),
     }
 }
@@ -221,22 +273,8 @@ pub fn timestamp(ms: u64) -> String {
     if ms == 0 {
         return "-".to_owned();
     }
-    let days = ms / 86_400_000;
-    let second = ms / 1000 % 86_400;
-    // See http://howardhinnant.github.io/date_algorithms.html#civil_from_days; simplified for dates from 1970 on.
-    let shifted = days + 719_468;
-    let era = shifted / 146_097;
-    let day_of_era = shifted % 146_097;
-    let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
-    let year = year_of_era + era * 400 + u64::from(month <= 2);
-    let hour = second / 3600;
-    let minute = second / 60 % 60;
-    let second = second % 60;
-    format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}Z")
+    let time = UNIX_EPOCH + Duration::from_millis(ms.min(TIME_MS_MAX));
+    humantime::format_rfc3339_seconds(time).to_string().replace('T', " ")
 }
 
 pub fn json(value: &impl Serialize) -> anyhow::Result<()> {
@@ -253,6 +291,7 @@ mod tests {
         assert_eq!(timestamp(1_000), "1970-01-01 00:00:01Z");
         assert_eq!(timestamp(951_782_400_000), "2000-02-29 00:00:00Z");
         assert_eq!(timestamp(1_795_812_376_000), "2026-11-27 20:46:16Z");
+        assert_eq!(timestamp(u64::MAX), "9999-12-31 23:59:59Z");
         assert_eq!(timestamp(0), "-");
     }
 
@@ -267,6 +306,7 @@ mod tests {
             ["0", "999", "1,000", "1,234,567"],
             [0, 999, 1_000, 1_234_567].map(thousands).each_ref().map(|s| &**s)
         );
+        assert_eq!([250, 5_000, 60_000, 7_200_000].map(duration), ["250 ms", "5 s", "1 min", "2 h"]);
         assert_eq!(duration(3_250), "3.2 s");
         assert_eq!(duration(260_000), "4 min 20 s");
         assert_eq!(duration(7_500_000), "2 h 5 min");

@@ -2,7 +2,9 @@
 //!
 //! Reports are built from the nodes' replies. Start with [`topology::status::Report`].
 
+pub mod backup;
 pub mod health;
+pub mod idle;
 pub mod records;
 pub mod timeline;
 pub mod topology;

@@ -11,6 +11,7 @@ use kindred_core::id::hex;
 use kindred_health::history::{History, RecordId};
 use kindred_health::limits::RECORD_BYTES_MAX;
 use kindred_node::HealthHistory;
+use kindred_process::files;
 use parking_lot::Mutex;
 
 const DIRECTORY: &str = "health";
@@ -67,11 +68,9 @@ impl HealthFiles {
             let name = file_name(id);
             if self.revision.is_none_or(|saved| record.revision > saved) {
                 let file = self.directory.join(&name);
-                let temporary = self.directory.join("new");
                 if fs::read(&file).ok().as_deref() != Some(&*record.bytes) {
                     fs::create_dir_all(&self.directory)?;
-                    fs::write(&temporary, &record.bytes)?;
-                    fs::rename(temporary, file)?;
+                    files::replace(&file, &record.bytes, files::PUBLIC)?;
                 }
                 self.names.insert(name.clone());
             }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kindred_core::id::ShardId;
+use kindred_process::files;
 use kindred_replica::{PeerCache, Replicas};
 use serde::{Deserialize, Serialize};
 
@@ -66,7 +67,5 @@ pub async fn save_changes(replicas: Arc<Replicas>, data_dir: PathBuf, mut saved:
 
 fn write(file: &Path, PeerCache { addresses, members, cut_off_shards }: PeerCache) -> io::Result<()> {
     let cut_off_shards = cut_off_shards.into_iter().map(|shard| shard.0).collect();
-    let temporary = file.with_added_extension("new");
-    std::fs::write(&temporary, serde_json::to_vec(&Stored { addresses, members, cut_off_shards })?)?;
-    std::fs::rename(temporary, file)
+    files::replace(file, serde_json::to_vec(&Stored { addresses, members, cut_off_shards })?, files::PUBLIC)
 }

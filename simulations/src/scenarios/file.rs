@@ -187,12 +187,11 @@ impl Scenario {
         if path.extension().is_none_or(|extension| extension != "toml") {
             bail!("unknown scenario `{name}`; see `sim scenarios`, or give the path of a .toml file");
         }
-        let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {name}"))?;
+        let text = kindred_process::text_file::read_lossy(path).with_context(|| format!("cannot read {name}"))?;
         Self::parse(&text).with_context(|| format!("scenario {name}"))
     }
 
     pub fn parse(text: &str) -> anyhow::Result<Self> {
-        let text = text.trim_start_matches('\u{feff}');
         let scenario = Self { source: text.parse()?, ..toml::from_str(text)? };
         for feature in &scenario.feature {
             anyhow::ensure!(feature.percent <= 100, "feature {}: percent must be between 0 and 100", feature.name);

@@ -234,15 +234,8 @@ fn name(common: &str) -> DistinguishedName {
 }
 
 fn write_atomically(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
-    use std::io::Write as _;
-    use std::os::unix::fs::PermissionsExt as _;
     let dir = path.parent().context("certificate path has no parent directory")?;
-    let write = || {
-        std::fs::create_dir_all(dir)?;
-        let mut file = tempfile::Builder::new().permissions(std::fs::Permissions::from_mode(mode)).tempfile_in(dir)?;
-        file.write_all(text.as_bytes())?;
-        file.persist(path).map(drop).map_err(|failure| failure.error)
-    };
+    let write = || std::fs::create_dir_all(dir).and_then(|()| kindred_process::files::replace(path, text, mode));
     write().with_context(|| format!("cannot write {}", path.display()))
 }
 

@@ -32,10 +32,10 @@ pub(super) fn section(list: &ListGatewaysReply) -> Section {
 fn row(gateway: &Gateway) -> [Cell; 6] {
     let last_report = format!("last report {}", ago(gateway.silent_ms));
     let status = match gateway.is_live() {
-        true if gateway.differences.is_empty() => Cell::badge(Tone::Good, gateway.state),
-        true => Cell::badge(Tone::Warning, "differs").note(gateway.state),
-        false if gateway.is_stopped() => Cell::badge(Tone::Neutral, gateway.state).note(last_report),
-        false => Cell::badge(Tone::Bad, gateway.state).note(last_report),
+        true if gateway.differences.is_empty() => Cell::badge(Tone::Good, &gateway.state),
+        true => Cell::badge(Tone::Warning, "differs").note(&gateway.state),
+        false if gateway.is_stopped() => Cell::badge(Tone::Neutral, &gateway.state).note(last_report),
+        false => Cell::badge(Tone::Bad, &gateway.state).note(last_report),
     };
     [
         Cell::name(&gateway.name).note(&gateway.region),

@@ -2,10 +2,9 @@
 
 use std::fmt::Write as _;
 
+pub(crate) use kindred_process::output::duration;
 use kindred_process::text::is_active;
 pub(crate) use kindred_reports::health::count;
-
-const DAY_MS: u64 = 86_400_000;
 
 /// Replaces control and bidirectional formatting characters with their code points, so that a device name cannot
 /// reorder or hide the text around it.
@@ -30,18 +29,6 @@ pub(crate) fn share(part: u64, whole: u64) -> f64 {
 /// Formats a share. Only none is 0% and only all is 100%.
 pub(crate) fn percent(part: u64, whole: u64) -> String {
     if whole == 0 { "–".to_owned() } else { kindred_reports::health::percent(Some(share(part, whole))) }
-}
-
-/// Formats a duration without zero parts: `250 ms`, `4 s`, `5 min`.
-pub(crate) fn duration(ms: u64) -> String {
-    if ms < 1000 {
-        return format!("{ms} ms");
-    }
-    if ms >= 2 * DAY_MS && ms.is_multiple_of(DAY_MS) {
-        return format!("{} days", ms / DAY_MS);
-    }
-    let text = kindred_process::output::duration(ms).replace(".0 s", " s");
-    text.trim_end_matches(" 0 s").trim_end_matches(" 0 min").to_owned()
 }
 
 /// Capitalizes a message from the cluster and ends it with a full stop.

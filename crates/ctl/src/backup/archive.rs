@@ -1,7 +1,6 @@
 //! What the backup commands do with the log archive: start it, stop it, find it and describe it.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -9,14 +8,14 @@ use kindred_backup::{BackupKey, Error, Listing, Location, Name};
 use kindred_connect::{ClusterArgs, RpcContext as _};
 use kindred_core::cluster::archive::Archive;
 use kindred_core::cluster::version::ClusterVersion;
-use kindred_process::output::{Exit, Output, thousands, timestamp};
+use kindred_process::output::{Exit, Output};
 use kindred_process::text::escaped;
 use kindred_replica::archive::ArchivedLog as _;
 use kindred_replica::restore::{BackupSummary, Replay};
+use kindred_reports::backup::LogDescription;
 use kindred_serve::archive::{ArchiveArgs, StoredLog};
 use kindred_wire::caller::Role;
 use kindred_wire::pb::admin::v1::{BackupShard, SetArchiveRequest};
-use serde::Serialize;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -30,8 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const BEHIND_MS: u64 = 90_000;
 
 /// Whether the changes after a new backup reach its location.
-#[derive(Debug, Serialize)]
-#[serde(tag = "archive", content = "archive_problem", rename_all = "lowercase")]
+#[derive(Debug)]
 pub(super) enum ArchiveState {
     Working,
     Failing(String),
@@ -40,6 +38,15 @@ pub(super) enum ArchiveState {
 }
 
 impl ArchiveState {
+    pub(super) fn name(&self) -> &'static str {
+        match self {
+            Self::Working => "working",
+            Self::Failing(_) => "failing",
+            Self::Elsewhere(_) => "elsewhere",
+            Self::Unsupported(_) => "unsupported",
+        }
+    }
+
     pub(super) fn problem(&self) -> Option<&str> {
         match self {
             Self::Working => None,
@@ -237,39 +244,11 @@ pub(super) fn find(
     )))
 }
 
-/// How far the archived log continues a backup.
-#[derive(Serialize)]
-pub(super) struct LogDescription {
-    entries: u64,
-    /// The time up to which a restore keeps the changes of every shard.
-    pub(super) wall_ms: u64,
-    /// The shards whose log ends earlier, each with that time.
-    behind: BTreeMap<u32, u64>,
-}
-
-impl LogDescription {
-    pub(super) fn of(replay: &Replay<'_>) -> Self {
-        let times = replay.times();
-        let gaps = replay.gaps();
-        let latest = times.values().copied().max().unwrap_or_default();
-        let behind = times.into_iter().filter(|(shard, at)| gaps.contains(shard) || at + BEHIND_MS < latest);
-        let behind: BTreeMap<_, _> = behind.map(|(shard, at)| (shard.0, at)).collect();
-        Self { entries: replay.entries(), wall_ms: behind.values().copied().min().unwrap_or(latest), behind }
-    }
-}
-
-impl fmt::Display for LogDescription {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.entries {
-            0 => f.write_str("No archived log follows it.")?,
-            entries => write!(
-                f,
-                "{} archived entries follow it. They are complete up to {}.",
-                thousands(entries),
-                timestamp(self.wall_ms)
-            )?,
-        }
-        let mut behind = self.behind.iter();
-        behind.try_for_each(|(shard, at)| write!(f, "\nThe log of shard {shard} ends early, at {}.", timestamp(*at)))
-    }
+pub(super) fn describe_log(replay: &Replay<'_>) -> LogDescription {
+    let times = replay.times();
+    let gaps = replay.gaps();
+    let latest = times.values().copied().max().unwrap_or_default();
+    let behind = times.into_iter().filter(|(shard, at)| gaps.contains(shard) || at + BEHIND_MS < latest);
+    let behind: BTreeMap<_, _> = behind.map(|(shard, at)| (shard.0.to_string(), at)).collect();
+    LogDescription { entries: replay.entries(), wall_ms: behind.values().copied().min().unwrap_or(latest), behind }
 }

@@ -2,12 +2,13 @@
 
 use std::fs::File;
 use std::io::{Read as _, Write as _};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::Context as _;
 use kindred_backup::{BackupKey, Location, Name, PART_BYTES, PartKind, PartName};
+use kindred_process::files;
 use kindred_process::output::Output;
-use serde_json::json;
+use kindred_reports::backup::Extracted;
 
 use super::{SourceArgs, exit_error};
 
@@ -41,16 +42,15 @@ pub(super) fn extract(ExtractArgs { source, out }: &ExtractArgs, output: Output)
         part.kind == PartKind::Attachment && part.backup.cluster == chosen.cluster && part.backup <= chosen
     });
     let Some((part, bytes)) = found else {
-        return output.print(&json!({ "extracted": false }), format!("No file was attached to {chosen}."));
+        return output.print(&Extracted::default(), format!("No file was attached to {chosen}."));
     };
-    let writing = || format!("write {}", out.display());
-    let directory = std::path::absolute(out)?.parent().map(Path::to_owned).unwrap_or_default();
-    let mut file = tempfile::NamedTempFile::new_in(directory).with_context(writing)?;
-    for message in location.read_attachment(part, *bytes, &key).map_err(exit_error)? {
-        file.write_all(&message.map_err(exit_error)?).with_context(writing)?;
-    }
-    file.as_file().sync_all().with_context(writing)?;
-    file.persist(out).with_context(writing)?;
-    let value = json!({ "extracted": true, "name": part.backup.to_string(), "wall_ms": part.backup.time_ms });
+    let written = files::replace_with(out, files::PRIVATE, |file| {
+        for message in location.read_attachment(part, *bytes, &key).map_err(exit_error)? {
+            file.write_all(&message.map_err(exit_error)?)?;
+        }
+        anyhow::Ok(())
+    });
+    written.with_context(|| format!("cannot extract to {}", out.display()))?;
+    let value = Extracted { extracted: true, name: Some(part.backup.to_string()), wall_ms: Some(part.backup.time_ms) };
     output.print(&value, format!("Wrote {}, which was attached to {}.", out.display(), part.backup))
 }

@@ -17,14 +17,15 @@ use std::path::{Path, PathBuf};
 use kindred_backup::{Backup, BackupKey, Error, Listing, Location, Name, PartKind, Restore, RestorePlan, S3Settings};
 use kindred_connect::ClusterArgs;
 use kindred_core::id::ClusterId;
-use kindred_process::output::{Exit, Output, fields, lines, table, thousands, timestamp};
+use kindred_process::output::{Exit, Output, exit, fields, lines, table, thousands, timestamp};
 use kindred_process::text::printable;
 use kindred_replica::restore::{BackupSummary, Replay};
+use kindred_reports::backup as report;
 use kindred_serve::archive::StoredLog;
 use kindred_wire::pasted;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use self::archive::LogDescription;
+use self::archive::describe_log;
 use self::parts::StoredParts;
 use crate::disaster_recovery::disaster_recovery_error;
 
@@ -160,14 +161,8 @@ fn create_key(out: &Path, output: Output) -> anyhow::Result<()> {
         return Err(Exit::usage(format!("{} already exists, and backups may need it; name a new file", out.display())));
     }
     kindred_process::files::write_secret(out, &text).map_err(Exit::usage)?;
-    sync_parent(out)?;
     let advice = "Keep a copy outside the cluster and apart from the backups: none can be read without it.";
     output.print(&json!({ "file": out.display().to_string() }), format!("Wrote {}. {advice}", out.display()))
-}
-
-/// Makes a new file's name durable.
-fn sync_parent(path: &Path) -> std::io::Result<()> {
-    std::path::absolute(path)?.parent().map_or(Ok(()), |parent| std::fs::File::open(parent)?.sync_all())
 }
 
 fn list(args: &LocationArgs, output: Output) -> anyhow::Result<()> {
@@ -181,10 +176,7 @@ fn list(args: &LocationArgs, output: Output) -> anyhow::Result<()> {
         let restored: Vec<_> = restores.map(|restore| restore.incarnation).collect();
         let cluster = name.cluster.to_string();
         let numbers = restored.iter().map(u64::to_string).collect::<Vec<_>>();
-        backups.push(json!({
-            "name": name.to_string(), "cluster": cluster, "incarnation": name.incarnation, "wall_ms": name.time_ms,
-            "bytes": bytes, "restored_as": restored, "per_shard": is_per_shard,
-        }));
+        backups.push(report::Listed { backup: identity(name), bytes, restored_as: restored, per_shard: is_per_shard });
         let taken = timestamp(name.time_ms);
         let per_shard = if is_per_shard { "yes" } else { "no" }.to_owned();
         rows.add_row([name.to_string(), taken, cluster, thousands(bytes), numbers.join(", "), per_shard]);
@@ -192,8 +184,7 @@ fn list(args: &LocationArgs, output: Output) -> anyhow::Result<()> {
     let mut text = if backups.is_empty() { format!("{} has no backups.", args.location) } else { lines(&rows) };
     let mut restores = Vec::new();
     for Restore { backup, incarnation } in &listing.restores {
-        let cluster = backup.cluster.to_string();
-        restores.push(json!({ "name": backup.to_string(), "cluster": cluster, "incarnation": incarnation }));
+        restores.push(marker(backup, *incarnation));
         // The marker outlives its backup, and the next restore may need the number.
         if listing.backups.iter().all(|listed| listed.name != *backup) {
             text = format!("{}\nRestored as incarnation {incarnation}, and since deleted: {backup}", text.trim_end());
@@ -210,21 +201,25 @@ fn list(args: &LocationArgs, output: Output) -> anyhow::Result<()> {
     }
     let mut unfinished_restores = Vec::new();
     for (RestorePlan { backup, incarnation, nodes, .. }, finished) in plan::unfinished(&listing) {
-        unfinished_restores.push(json!({
-            "name": backup.to_string(), "cluster": backup.cluster.to_string(), "incarnation": incarnation,
-            "nodes": nodes, "finished": finished,
-        }));
+        let restore = marker(&backup, incarnation);
+        unfinished_restores.push(report::UnfinishedRestore { restore, nodes: nodes as u64, finished: finished as u64 });
         text = format!(
             "{}\nThe restore of {backup} as incarnation {incarnation} has finished on only {finished} of its {nodes} \
              nodes. Run the same `restore` on the others.",
             text.trim_end()
         );
     }
-    let value = json!({
-        "location": args.location, "backups": backups, "restores": restores, "unfinished": unfinished,
-        "unfinished_restores": unfinished_restores,
-    });
-    output.print(&value, text.trim_end())
+    let list = report::List { location: args.location.clone(), backups, restores, unfinished, unfinished_restores };
+    output.print(&list, text.trim_end())
+}
+
+fn identity(name: &Name) -> report::Backup {
+    let Name { time_ms, cluster, incarnation } = *name;
+    report::Backup { name: name.to_string(), cluster: cluster.to_string(), incarnation, wall_ms: time_ms }
+}
+
+fn marker(backup: &Name, incarnation: u64) -> report::RestoreMarker {
+    report::RestoreMarker { name: backup.to_string(), cluster: backup.cluster.to_string(), incarnation }
 }
 
 fn verify(args: &SourceArgs, without_archive: bool, output: Output) -> anyhow::Result<()> {
@@ -238,10 +233,10 @@ fn verify(args: &SourceArgs, without_archive: bool, output: Output) -> anyhow::R
     };
     let backup = Backup { bytes: listing.total_bytes(&backup), ..backup };
     let description = Description { location: &location, backup, summary: &summary };
-    let mut value = description.json();
+    let contents = description.contents();
     let text = format!("{}\nThe backup is complete and authentic.", description.text());
     if without_archive {
-        return output.print(&value, text);
+        return output.print(&report::Verified { contents, log: None }, text);
     }
     let log = StoredLog::list(args.location.open()?, summary.timeline(), key.node_keys()).map_err(exit_error)?;
     let replay = Replay::plan(&summary, Some(&log)).map_err(disaster_recovery_error)?;
@@ -252,9 +247,9 @@ fn verify(args: &SourceArgs, without_archive: bool, output: Output) -> anyhow::R
             backup.name
         )));
     }
-    let log = LogDescription::of(&replay);
-    value["log"] = json!(log);
-    output.print(&value, format!("{text} {log}"))
+    let log = describe_log(&replay);
+    let text = format!("{text} {log}");
+    output.print(&report::Verified { contents, log: Some(log) }, text)
 }
 
 impl LocationArgs {
@@ -322,7 +317,8 @@ fn exit_error(error: Error) -> anyhow::Error {
     let message = error.to_string();
     match error {
         Error::Invalid(_) => Exit::usage(message),
-        Error::Damaged(_) | Error::WrongKey | Error::UnknownVersion(_) => Exit::refused(message),
+        Error::WrongKey => Exit::with_advice(exit::REFUSED, message, "check --backup-key"),
+        Error::Damaged(_) | Error::UnknownVersion(_) => Exit::refused(message),
         Error::Rejected(_) | Error::Denied(_) | Error::Inaccessible(_) => Exit::refused(message),
         Error::Unavailable(_) => Exit::unavailable(message),
         Error::Failed(_) => Exit::failed(message),
@@ -338,14 +334,23 @@ struct Description<'a> {
 }
 
 impl Description<'_> {
-    fn json(&self) -> Value {
+    fn contents(&self) -> report::Contents {
         let Self { location, backup, summary } = self;
-        json!({
-            "location": location.to_string(), "name": backup.name.to_string(), "cluster": summary.cluster.to_string(),
-            "incarnation": summary.incarnation, "cluster_version": summary.cluster_version.0,
-            "wall_ms": summary.wall_ms, "node": summary.node, "shards": summary.shards.len(),
-            "accounts": summary.accounts, "records": summary.records, "bytes": backup.bytes,
-        })
+        report::Contents {
+            backup: report::Backup {
+                name: backup.name.to_string(),
+                cluster: summary.cluster.to_string(),
+                incarnation: summary.incarnation,
+                wall_ms: summary.wall_ms,
+            },
+            location: location.to_string(),
+            cluster_version: summary.cluster_version.0,
+            node: summary.node.clone(),
+            shards: summary.shards.len(),
+            accounts: summary.accounts,
+            records: summary.records,
+            bytes: backup.bytes,
+        }
     }
 
     fn text(&self) -> String {

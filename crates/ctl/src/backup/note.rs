@@ -4,9 +4,9 @@ use std::io::Write as _;
 use std::path::Path;
 
 use kindred_backup::Restore;
+use kindred_process::files::sync_parent;
 
 use super::plan::Member;
-use super::sync_parent;
 
 /// Holds the backup's name and the new incarnation, until the location has the record of the restore.
 pub(super) const NOTE_FILE: &str = "RESTORE";

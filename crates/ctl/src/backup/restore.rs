@@ -24,22 +24,23 @@ use kindred_core::cluster::registry::NodeState;
 use kindred_core::id::{ClusterId, RegionIndex};
 use kindred_core::limits::INCARNATIONS_MAX;
 use kindred_node::vault::KekVault;
+use kindred_process::files::sync_parent;
 use kindred_process::output::{self, Exit, Output, thousands, timestamp};
 use kindred_replica::archive::ArchivedLog;
 use kindred_replica::disaster_recovery::{self, RecoveryReport};
 use kindred_replica::restore::{self, BackupSummary, Placement, Replay, RestoreTarget};
+use kindred_reports::backup as report;
 use kindred_rocks::{DamagedStore, RocksEngine};
 use kindred_serve::archive::ArchiveArgs;
 use kindred_serve::{drill, peer_cache};
 use kindred_wire::pasted;
-use serde_json::{Value, json};
 
-use super::archive::{self, LogDescription};
+use super::archive::{self, describe_log};
 use super::messages::{self, Progress};
 use super::note::{NOTE_FILE, Note, read_note, write_note};
 use super::parts::StoredParts;
 use super::plan::{self, Member, Next};
-use super::{Description, SourceArgs, exit_error, sync_parent};
+use super::{Description, SourceArgs, exit_error};
 use crate::disaster_recovery::disaster_recovery_error;
 use crate::former_cluster;
 
@@ -266,7 +267,8 @@ fn parse_cluster(text: &str) -> anyhow::Result<ClusterId> {
 }
 
 fn skip(output: Output, reason: &str, explanation: &str) -> anyhow::Result<()> {
-    let value = json!({ "restored": false, "skipped": reason, "message": explanation });
+    let value =
+        report::RestoreOutcome::Skipped { restored: false, skipped: reason.into(), message: explanation.into() };
     output.print(&value, format!("Nothing to restore: {explanation}."))
 }
 
@@ -363,16 +365,18 @@ impl Job<'_> {
         Description { location: self.location, backup: Backup { bytes: self.bytes, ..self.backup }, summary }
     }
 
-    fn json(&self, summary: &BackupSummary, is_restored: bool, incarnation: u64) -> Value {
-        let mut value = self.description(summary).json();
-        (value["restored"], value["new_incarnation"]) = (json!(is_restored), json!(incarnation));
-        value["log"] = json!(LogDescription::of(&self.replay));
+    fn report(&self, summary: &BackupSummary, incarnation: u64) -> report::Restore {
         let nodes = summary.registry.nodes.iter().filter(|(_, record)| record.state != NodeState::Gone);
-        value["addresses"] = json!(BTreeMap::from_iter(nodes.map(|(name, record)| (name, &record.node.address))));
-        for (node, shards) in self.placement().into_iter().flat_map(|placement| &placement.shards) {
-            value["placement"][node] = shards.iter().map(|shard| shard.0).collect();
+        let placed = self.placement().into_iter().flat_map(|placement| &placement.shards);
+        report::Restore {
+            contents: self.description(summary).contents(),
+            restored: false,
+            new_incarnation: incarnation,
+            log: describe_log(&self.replay),
+            addresses: nodes.map(|(name, record)| (name.clone(), record.node.address.clone())).collect(),
+            placement: placed.map(|(node, shards)| (node.clone(), shards.iter().map(|it| it.0).collect())).collect(),
+            repairs: None,
         }
-        value
     }
 
     /// The description, and the shards of each node.
@@ -393,9 +397,9 @@ impl Job<'_> {
         }
         let summary = self.replay.backup;
         let incarnation = self.incarnation;
-        let log = LogDescription::of(&self.replay);
+        let log = describe_log(&self.replay);
         if output == Output::Json {
-            return output::json(&self.json(summary, false, incarnation));
+            return output::json(&self.report(summary, incarnation));
         }
         let (checked, result, place) = match own {
             Some(_) => ("This node's share of the backup", "these nodes the".to_owned(), " on each of them"),
@@ -467,9 +471,14 @@ impl Job<'_> {
     fn print_result(&self, summary: &BackupSummary, report: &RecoveryReport, output: Output) -> anyhow::Result<()> {
         let RecoveryReport { incarnation, accounts, entries_restored, deleted_again, missing, .. } = report;
         if output == Output::Json {
-            let mut value = self.json(summary, true, *incarnation);
-            (value["accounts"], value["missing"]) = (json!(accounts), json!(missing));
-            (value["found_again"], value["deleted_again"]) = (json!(entries_restored), json!(deleted_again));
+            let mut value = self.report(summary, *incarnation);
+            value.restored = true;
+            value.contents.accounts = *accounts;
+            value.repairs = Some(report::Repairs {
+                missing: *missing,
+                found_again: *entries_restored,
+                deleted_again: *deleted_again,
+            });
             return output::json(&value);
         }
         let (role, next_step) = match self.share {
@@ -482,7 +491,7 @@ impl Job<'_> {
             self.target.name,
             thousands(*accounts)
         );
-        println!("The backup is restored. {}", LogDescription::of(&self.replay));
+        println!("The backup is restored. {}", describe_log(&self.replay));
         crate::disaster_recovery::print_repairs(report);
         if self.args.drill {
             println!("This is a drill. Start this node alone, and delete its data directory afterwards.");

@@ -21,6 +21,7 @@ use kindred_process::duration::seconds_in;
 use kindred_process::output::{self, Exit, Output};
 use kindred_process::signals::{self, Hangup, unless_interrupted};
 use kindred_replica::restore::{BackupSummary, verify_backup};
+use kindred_reports::backup as report;
 use kindred_serve::archive::name_of;
 use kindred_wire::caller::Role;
 use kindred_wire::net::Net;
@@ -167,20 +168,20 @@ fn save(node: &Node, args: &Args, output: Output) -> anyhow::Result<()> {
     }
     let description = Description { location: &location, backup, summary: &summary };
     if output == Output::Json {
-        let mut value = description.json();
-        value["deleted"] = deleted.iter().map(Name::to_string).collect();
-        value["ignored"] = ignored.iter().map(Name::to_string).collect();
-        value["skipped"] = skipped.iter().map(|(name, _)| name.to_string()).collect();
-        value["unfinished"] = unfinished.iter().map(Name::to_string).collect();
-        let archive = json!(archive);
-        value["archive"] = archive["archive"].clone();
-        value["archive_problem"] = archive["archive_problem"].clone();
-        if is_per_shard {
-            (value["sources"], value["relayed_shards"]) = (json!(sources), json!(relayed_shards));
-        }
-        value["read_back"] = json!(is_read_back);
-        value["seconds"] = json!(started.elapsed().as_secs_f64());
-        return output::json(&value);
+        let names = |names: &[Name]| names.iter().map(Name::to_string).collect();
+        return output::json(&report::Saved {
+            contents: description.contents(),
+            deleted: names(&deleted),
+            ignored: names(&ignored),
+            skipped: skipped.iter().map(|(name, _)| name.to_string()).collect(),
+            unfinished: names(&unfinished),
+            archive: archive.name().to_owned(),
+            archive_problem: archive.problem().map(str::to_owned),
+            sources: is_per_shard.then_some(sources),
+            relayed_shards: is_per_shard.then_some(relayed_shards),
+            read_back: is_read_back,
+            seconds: started.elapsed().as_secs_f64(),
+        });
     }
     let outcome = if is_read_back { "Saved and verified" } else { "Saved" };
     println!("{}\n{outcome} in {}.", description.text(), output::duration(started.elapsed().as_millis() as u64));

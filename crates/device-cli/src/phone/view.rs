@@ -8,6 +8,7 @@ use kindred_client::{ChainError, View};
 use kindred_connect::RpcContext as _;
 use kindred_connect::keys::{account_id, session_id};
 use kindred_core::id::{AccountId, Digest, unhex};
+use kindred_process::files;
 use kindred_process::output::Exit;
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::reconcile_reply::Result as Reconciled;
@@ -59,9 +60,7 @@ impl Phone {
             set_digest: view.digest().to_string(),
             sessions: view.sessions().iter().map(|(id, seq)| (id.to_string(), *seq)).collect(),
         };
-        let next = self.view.with_extension(format!("new{}", std::process::id()));
-        let written = std::fs::write(&next, serde_json::to_string_pretty(&saved)?);
-        let replaced = written.and_then(|()| std::fs::rename(&next, &self.view));
+        let replaced = files::replace(&self.view, serde_json::to_string_pretty(&saved)?, files::PUBLIC);
         replaced.with_context(|| format!("cannot write view file {}", self.view.display()))
     }
 

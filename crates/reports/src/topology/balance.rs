@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use kindred_core::limits::MOVES_MAX;
 use kindred_wire::pb::admin::v1::{GetTopologyReply, NodeState, ShardAssignment, ShardStanding};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::{count, has_leader, join_names, pending_change};
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Balance {
     /// False while every node has every shard.
     pub partial: bool,
@@ -23,7 +23,7 @@ pub struct Balance {
 }
 
 /// A shard whose replicas or leader do not match its assignment.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Move {
     pub shard: u32,
     pub bytes: u64,

@@ -2,9 +2,9 @@
 
 use kindred_core::cluster::membership::VOTER_LAG_MAX;
 use kindred_wire::pb::admin::v1::{GetTopologyReply, NodeStanding, ShardStanding};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tolerance {
     /// Whether a leader has a majority of the voters.
     pub quorum: bool,

@@ -1,17 +1,19 @@
 //! Scheduled backups. Machines that share a location take turns, because each counts the others' backups. The machine
 //! with the OpenID Connect provider counts only its own, because no other has the provider's state.
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use kindred_connect::RpcContext as _;
 use kindred_core::cluster::version::ClusterVersion;
+use kindred_reports::backup::{Backup, Saved, Verified};
 use kindred_wire::caller::Role;
-use serde::Deserialize as _;
+use rustix::fs::Access;
+use rustix::io::Errno;
 use tokio::time::sleep;
 
 use super::status::{OwnBackup, Task};
 use super::{Agent, TICK, is_due, provider_state};
 use crate::deployment::backup_disk::{self, BackupDisk};
-use crate::deployment::program::{self, Backup};
+use crate::deployment::program;
 use crate::deployment::{cluster, files, now_s};
 
 const RETRY_SECONDS: u64 = 60;
@@ -37,7 +39,8 @@ pub(super) async fn schedule(agent: &Agent) {
             is_forced |= can_save && provider_state::take_key_change(layout);
         }
         if status.get().has_passed(Task::Machines) && (is_forced || is_due(last_s, wait_s, now_s())) {
-            let has_passed = status.record(Task::Backup, back_up(agent, is_forced).await);
+            let has_passed = status
+                .record(Task::Backup, back_up(agent, is_forced).await.map_err(|error| explain_denial(agent, error)));
             last_s = now_s();
             wait_s = pause_s(agent, has_passed);
             if is_requested && let Err(error) = files::remove(&layout.backup_request()) {
@@ -46,6 +49,16 @@ pub(super) async fn schedule(agent: &Agent) {
             }
         }
         sleep(TICK).await;
+    }
+}
+
+fn explain_denial(Agent { layout, deployment, .. }: &Agent, error: anyhow::Error) -> anyhow::Error {
+    let is_denied = |path: String| rustix::fs::access(path, Access::READ_OK | Access::WRITE_OK) == Err(Errno::ACCESS);
+    match deployment.shared.backup_directory(layout).is_some_and(is_denied) {
+        true => {
+            anyhow!("{error:#}; the agent's user must be able to enter every directory of that path, and write there")
+        }
+        false => error,
     }
 }
 
@@ -106,11 +119,11 @@ async fn back_up(agent: &Agent, is_forced: bool) -> anyhow::Result<()> {
         })
     });
     let verified = match recent {
-        Some(recent) => agent.ctl(&["backup", "verify", &location, "--name", &recent.name]).await.ok(),
+        Some(recent) => agent.ctl::<Verified>(&["backup", "verify", &location, "--name", &recent.name]).await.ok(),
         None => None,
     };
     let (newest, attached) = match verified {
-        Some(verified) => (Backup::deserialize(verified)?, Ok(())),
+        Some(verified) => (verified.contents.backup, Ok(())),
         None => {
             let attached = if deployment.runs_oidc() { provider_state::refresh(layout).await } else { Ok(()) };
             (save(agent, &location, attached.is_ok()).await?, attached)
@@ -142,7 +155,7 @@ async fn save(agent: &Agent, location: &str, is_provider_state_current: bool) ->
     if let Some(state) = provider_state::latest(layout).filter(|_| deployment.runs_oidc()) {
         command.arg("--attach").arg(state);
     }
-    let backup = Backup::deserialize(program::run(&mut command).await?)?;
+    let backup = program::run::<Saved>(&mut command).await?.contents.backup;
     let own = OwnBackup {
         name: backup.name.clone(),
         location: location.to_owned(),

@@ -31,7 +31,7 @@ async fn round(agent: &Agent) -> anyhow::Result<()> {
     match step {
         Some(PendingStep::Restore) => bail!("the restore was interrupted; run `kindred setup restore` again"),
         Some(PendingStep::Form) => {
-            program::run(&mut program::ctl(layout, &["init", "--timeout", "30s"])?).await?;
+            program::succeed(&mut program::ctl(layout, &["init", "--timeout", "30s"])?).await?;
             // From here on, a lost data directory must not lead to a second cluster.
             files::write_json(&layout.pending_step(), &PendingStep::TakeOver, Access::PRIVATE)?;
             take_over(agent, &client).await?;

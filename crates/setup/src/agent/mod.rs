@@ -15,10 +15,11 @@ use kindred_node::readiness::Answer;
 use kindred_process::output::Exit;
 use kindred_process::signals::{self, Hangup};
 use kindred_process::{task_panicked, watch_parent};
+use kindred_reports::idle::Sweep;
 use kindred_telemetry::{metrics_port, server};
 use kindred_wire::net::{Net as _, Tcp};
 use kindred_wire::tasks::CriticalTasks;
-use serde_json::Value;
+use serde::de::DeserializeOwned;
 use tokio::time::sleep;
 
 use self::status::{Recorder, Task};
@@ -108,10 +109,10 @@ async fn sweep_idle_sessions(agent: &Agent) {
         return;
     }
     let sweep = async || {
-        let accounts = agent.ctl(&["idle"]).await?["accounts"].as_u64().unwrap_or_default();
+        let Sweep { accounts, .. } = agent.ctl(&["idle"]).await?;
         let max = ENDED_SESSIONS_BASE + accounts / ACCOUNTS_PER_ENDED_SESSION;
-        let result = agent.ctl(&["idle", "--apply", "--max", &max.to_string()]).await?;
-        tracing::info!(sessions = %result["done"], "finished the idle sweep");
+        let Sweep { done, .. } = agent.ctl(&["idle", "--apply", "--max", &max.to_string()]).await?;
+        tracing::info!(sessions = %serde_json::json!(done), "finished the idle sweep");
         agent.status.update(|status| status.swept_s = now_s());
         Ok(())
     };
@@ -133,7 +134,7 @@ impl Agent {
         program::ctl(&self.layout, &[arguments, &["--timeout", &timeout]].concat())
     }
 
-    async fn ctl(&self, arguments: &[&str]) -> anyhow::Result<Value> {
+    async fn ctl<Report: DeserializeOwned>(&self, arguments: &[&str]) -> anyhow::Result<Report> {
         program::run(&mut self.ctl_command(arguments)?).await
     }
 }

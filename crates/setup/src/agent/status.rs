@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use kindred_process::text::printable;
+use kindred_reports::backup::Backup;
 use kindred_telemetry::server::{self, Row};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::deployment::files::{self, Access};
 use crate::deployment::layout::Layout;
-use crate::deployment::program::Backup;
 
 const FAILING: &str = "kindred_agent_job_failing";
 const BACKUP_TIME: &str = "kindred_agent_backup_timestamp_seconds";

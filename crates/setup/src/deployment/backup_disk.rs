@@ -3,8 +3,6 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use kindred_core::id::ClusterId;
-use kindred_wire::pasted::hex_id;
 use rustix::io::Errno;
 
 use super::SharedSettings;
@@ -61,9 +59,7 @@ pub fn unmounted(location: &str) -> anyhow::Error {
 
 /// Whether `kindred ctl backup` or a node has written this entry of a location.
 pub fn is_backup_file(entry: &Path) -> bool {
-    let name = entry.file_name().unwrap_or_default().to_string_lossy();
-    let is_of_cluster = name.split_once('.').is_some_and(|(id, _)| hex_id(id).map(ClusterId).is_some());
-    is_of_cluster || name.contains(".kindred.age")
+    kindred_backup::is_own_file(&entry.file_name().unwrap_or_default().to_string_lossy())
 }
 
 fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> {

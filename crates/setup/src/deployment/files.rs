@@ -6,6 +6,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::Path;
 
 use anyhow::Context as _;
+use kindred_process::files::{PRIVATE, replace_with, sync_parent};
 use kindred_process::text_file;
 use rustix::fs::{Mode, OFlags};
 use serde::Serialize;
@@ -77,15 +78,11 @@ pub fn write(path: &Path, text: &str, access: Access) -> anyhow::Result<bool> {
     if fs::read(path).is_ok_and(|before| before == text.as_bytes()) {
         return Ok(false);
     }
-    let write = || {
-        let mut file = tempfile::NamedTempFile::new_in(parent(path))?;
-        access.apply(file.as_file(), parent(path))?;
-        file.write_all(text.as_bytes())?;
-        file.as_file().sync_all()?;
-        file.persist(path)?;
-        File::open(parent(path))?.sync_all()
-    };
-    write().map(|()| true).map_err(|error| explain("write", path, error))
+    let written = replace_with(path, PRIVATE, |file| {
+        access.apply(file, parent(path))?;
+        file.write_all(text.as_bytes())
+    });
+    written.map(|()| true).map_err(|error| explain("write", path, error))
 }
 
 pub fn write_json(path: &Path, value: &impl Serialize, access: Access) -> anyhow::Result<bool> {
@@ -97,7 +94,7 @@ pub fn to_json(value: &impl Serialize) -> anyhow::Result<String> {
 }
 
 pub fn remove(path: &Path) -> anyhow::Result<()> {
-    match fs::remove_file(path).and_then(|()| File::open(parent(path))?.sync_all()) {
+    match fs::remove_file(path).and_then(|()| sync_parent(path)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(explain("remove", path, error)),
         _ => Ok(()),
     }

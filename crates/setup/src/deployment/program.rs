@@ -5,9 +5,9 @@ use std::process::Stdio;
 
 use anyhow::Context as _;
 use kindred_config::certificates::managed::ROOT_VARIABLE;
-use kindred_process::output::{Exit, exit};
-use serde::Deserialize;
-use serde_json::Value;
+use kindred_process::output::{ErrorLine, Exit};
+use kindred_reports::backup::{Backup, List};
+use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::process::Command;
 
 use super::bundle::{BACKUP_CREDENTIALS, BACKUP_KEY};
@@ -42,14 +42,19 @@ pub fn ctl(layout: &Layout, arguments: &[&str]) -> anyhow::Result<Command> {
     Ok(command)
 }
 
-/// Returns the command's output, or its error with its exit code.
-pub async fn run(command: &mut Command) -> anyhow::Result<Value> {
+/// Returns the command's report, or its error with its exit code.
+pub async fn run<Report: DeserializeOwned>(command: &mut Command) -> anyhow::Result<Report> {
     let output = command.output().await.context("cannot run kindred")?;
     if output.status.success() { Ok(serde_json::from_slice(&output.stdout)?) } else { Err(failure(&output)) }
 }
 
+/// Like [`run`], for a command whose report is not needed.
+pub async fn succeed(command: &mut Command) -> anyhow::Result<()> {
+    run::<IgnoredAny>(command).await.map(drop)
+}
+
 /// Like [`run`], for a check that prints its report even if it fails.
-pub async fn report(command: &mut Command) -> anyhow::Result<Value> {
+pub async fn report<Report: DeserializeOwned>(command: &mut Command) -> anyhow::Result<Report> {
     let output = command.output().await.context("cannot run kindred")?;
     serde_json::from_slice(&output.stdout).map_err(|_| failure(&output))
 }
@@ -57,26 +62,15 @@ pub async fn report(command: &mut Command) -> anyhow::Result<Value> {
 fn failure(output: &std::process::Output) -> anyhow::Error {
     let errors = String::from_utf8_lossy(&output.stderr);
     let last = errors.lines().last().unwrap_or_default();
-    let parsed: Value = serde_json::from_str(last).unwrap_or_default();
-    let code = output.status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(exit::FAILED);
-    match parsed["error"]["message"].as_str() {
-        Some(message) => Exit::error(code, message),
-        None => Exit::failed(format!("kindred ended with {}: {last}", output.status)),
+    match serde_json::from_str::<ErrorLine>(last) {
+        Ok(line) => Exit::from(line).into(),
+        Err(_) => Exit::failed(format!("kindred ended with {}: {last}", output.status)),
     }
-}
-
-/// A backup, as `kindred ctl backup` prints it.
-#[derive(Clone, serde::Serialize, Deserialize)]
-pub struct Backup {
-    pub name: String,
-    pub cluster: String,
-    pub incarnation: u64,
-    pub wall_ms: u64,
 }
 
 /// Runs `kindred ctl backup list`, and returns the backups, newest first.
 pub async fn list_backups(list: &mut Command) -> anyhow::Result<Vec<Backup>> {
-    let mut backups = Vec::<Backup>::deserialize(&run(list).await?["backups"])?;
+    let mut backups = Vec::from_iter(run::<List>(list).await?.backups.into_iter().map(|listed| listed.backup));
     backups.sort_by_key(|backup| std::cmp::Reverse(backup.wall_ms));
     Ok(backups)
 }

@@ -132,7 +132,7 @@ fn each_condition_has_its_level() {
         let mut status = cluster(4, 1);
         change(status.topology.as_mut().unwrap());
         let report = Report::new(&status, None, None);
-        let kinds: Vec<_> = report.problems.iter().map(|problem| problem.kind).collect();
+        let kinds: Vec<_> = report.problems.iter().map(|problem| problem.kind.as_str()).collect();
         assert_eq!((report.status, kinds.as_slice()), (level, problems), "{report}");
     }
 }
@@ -154,7 +154,7 @@ fn tolerance_below_the_policy_is_a_notice() {
             (node.region, node.zone) = (region.into(), zone.into());
         }
         let report = Report::new(&status, None, None);
-        let notices: Vec<_> = report.notices.iter().map(|notice| notice.kind).collect();
+        let notices: Vec<_> = report.notices.iter().map(|notice| notice.kind.as_str()).collect();
         assert_eq!((report.status, notices), (Level::Healthy, Vec::from_iter(expected)), "{report}");
     }
 }
@@ -166,7 +166,7 @@ fn new_cluster_is_degraded_until_its_nodes_and_version_are_recorded() {
     let nodes = &mut status.topology.as_mut().unwrap().nodes;
     let unregistered = nodes.split_off(1);
     let report = Report::new(&status, None, None);
-    assert_eq!((report.status, report.problems[0].kind), (Level::Degraded, "forming"), "{report}");
+    assert_eq!((report.status, report.problems[0].kind.as_str()), (Level::Degraded, "forming"), "{report}");
     assert_eq!(report.problems[0].nodes, Vec::from_iter(unregistered.iter().map(|node| node.name.clone())));
 
     status.topology.as_mut().unwrap().nodes.extend(unregistered);
@@ -194,7 +194,7 @@ fn move_is_a_notice_until_the_members_match_the_assignment() {
     let mut status = partial_cluster();
     let check = |status: &pb::GetClusterStatusReply, pending: Option<&str>| {
         let report = Report::new(status, None, None);
-        let notices: Vec<_> = report.notices.iter().map(|notice| notice.kind).collect();
+        let notices: Vec<_> = report.notices.iter().map(|notice| notice.kind.as_str()).collect();
         assert_eq!(
             (report.status, notices),
             (Level::Healthy, Vec::from_iter(pending.map(|_| "rebalancing"))),

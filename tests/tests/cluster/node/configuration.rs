@@ -133,7 +133,6 @@ const INVALID_EDITS: &[(&str, &str, &str)] = &[
     ("/tls/ca.pem", "/tls/b.pem", "b.pem"),
     ("/keys\"", "/no-keys\"", "no-keys"),
     ("/keys\"", "/tls\"", "cluster.key_encryption_key"),
-    ("[cluster.peers]", "ticket_keys = \"file\"\n[cluster.peers]", "generates its own ticket keys"),
     ("handshake_ms = 5000", "handshake_ms = 1", "limits.handshake_ms"),
     ("handshake_ms = 5000", "request_bytes_max = 1000", "limits.request_bytes_max"),
     ("handshake_ms = 5000", "connections_max = 0", "limits.connections_max"),

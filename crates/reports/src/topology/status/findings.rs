@@ -82,7 +82,14 @@ fn rebalancing(facts: &Facts<'_>) -> Option<Finding> {
 
 impl Finding {
     pub(super) fn new(kind: &'static str, level: Level, message: String, next_step: &str) -> Self {
-        Self { kind, level, message, next_step: next_step.to_owned(), nodes: Vec::new(), shards: Vec::new() }
+        Self {
+            kind: kind.to_owned(),
+            level,
+            message,
+            next_step: next_step.to_owned(),
+            nodes: Vec::new(),
+            shards: Vec::new(),
+        }
     }
 }
 
@@ -313,7 +320,7 @@ fn linking_notices(linking: &Linking) -> Vec<Finding> {
         let message = format!("incident {} is open for {place}: {}", newest.id, newest.message);
         Finding::new("incident_open", Healthy, message, "When it is over, run `kindred ctl incident close`.")
     });
-    let halted = linking.rollout.filter(|rollout| rollout.state == "halted").map(|rollout| {
+    let halted = linking.rollout.as_ref().filter(|rollout| rollout.state == "halted").map(|rollout| {
         let message = format!("the rollout of policy {} is halted", rollout.policy_version);
         Finding::new("rollout_halted", Healthy, message, "Run `kindred ctl rollout status`, then resume or rollback.")
     });

@@ -8,7 +8,7 @@ use kindred_health::snapshot::Anomaly;
 use kindred_health::steps::labels::GATEWAY;
 use kindred_process::output::duration;
 use kindred_wire::pb::status::v1 as pb;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::{Finding, Level};
 use crate::topology::named;
@@ -19,13 +19,13 @@ const CLOCK_OFFSET_MS_MIN: u64 = 2_000;
 pub(super) const IN_STEP_MS: u64 = 100;
 const RECENT_MS: u64 = 300_000;
 
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Gateway {
     pub name: String,
     pub instance: String,
     /// `live`, `stopped`, `missing` or `silent`.
-    pub state: &'static str,
+    pub state: String,
     pub release: String,
     pub region: String,
     pub node: String,
@@ -40,7 +40,7 @@ pub struct Gateway {
     pub differences: Vec<String>,
 }
 
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Refusal {
     pub reason: String,
@@ -50,7 +50,7 @@ pub struct Refusal {
     pub latest: String,
 }
 
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Certificate {
     pub purpose: String,
@@ -95,7 +95,8 @@ impl Gateway {
                 pb::GatewayState::Stopped => "stopped",
                 pb::GatewayState::Missing => "missing",
                 pb::GatewayState::Unspecified => "silent",
-            },
+            }
+            .to_owned(),
             release: report.release,
             region: report.region,
             node: standing.node.clone(),

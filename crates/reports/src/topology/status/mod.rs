@@ -16,7 +16,7 @@ use kindred_health::snapshot::{Anomaly, Snapshot};
 use kindred_node::damage::Damage;
 use kindred_wire::pb::admin::v1 as pb;
 use kindred_wire::pb::status::v1::ListGatewaysReply;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use self::gateways::Gateway;
 pub use self::screen::{SCREEN_COLUMNS_MAX, SCREEN_LINES_MAX};
@@ -29,7 +29,7 @@ const NO_MEMBERS: &str = "no_members";
 const USERS_AFFECTED: &str = "users_affected";
 
 /// From best to worst.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Level {
     /// Every shard has all its voters, and every active node is reachable and caught up.
@@ -51,9 +51,9 @@ impl std::fmt::Display for Level {
 }
 
 /// Something that an operator should know, for all the nodes or shards that it affects.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
-    pub kind: &'static str,
+    pub kind: String,
     /// The best level that the cluster can have with this finding. A notice has [`Level::Healthy`].
     pub level: Level,
     pub message: String,
@@ -62,7 +62,7 @@ pub struct Finding {
     pub shards: Vec<u32>,
 }
 
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Report {
     pub status: Level,
     /// Worst first.
@@ -77,24 +77,24 @@ pub struct Report {
     /// The split or merge in progress.
     transfer: Option<serde_json::Value>,
     differing_settings: Vec<String>,
-    upgrade: Upgrade,
+    pub upgrade: Upgrade,
     /// `None` if the nodes do not archive their logs.
-    archive: Option<Archive>,
+    pub archive: Option<Archive>,
     /// `None` if the node that answered did not report policies and incidents.
     linking: Option<Linking>,
     /// `None` if they could not be read.
     anomalies: Option<Vec<Anomaly>>,
     /// The open ones, worst first.
-    faults: Option<Vec<Fault>>,
+    pub faults: Option<Vec<Fault>>,
     gateways: Option<Vec<Gateway>>,
 }
 
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 struct Node {
     name: String,
     region: String,
     zone: String,
-    state: &'static str,
+    state: String,
     reachable: bool,
     replicas: u32,
     votes: u32,
@@ -106,25 +106,25 @@ struct Node {
     clock_offset_ms: Option<i64>,
 }
 
-#[derive(Clone, Copy, Debug, Serialize)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct ShardCounts {
     total: usize,
     with_quorum: usize,
     with_all_voters: usize,
 }
 
-#[derive(Clone, Copy, Debug, Serialize)]
-struct Upgrade {
-    cluster_version: u32,
-    finalized: bool,
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Upgrade {
+    pub cluster_version: u32,
+    pub finalized: bool,
 }
 
-#[derive(Clone, Debug, Serialize)]
-struct Archive {
-    location: String,
-    lag_ms: u64,
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Archive {
+    pub location: String,
+    pub lag_ms: u64,
     /// Why a node cannot write there, while no other can or changes wait for too long.
-    problem: Option<String>,
+    pub problem: Option<String>,
 }
 
 impl Archive {
@@ -135,7 +135,7 @@ impl Archive {
     }
 }
 
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 struct Linking {
     policy_version: u64,
     /// The rollout that is running or halted.
@@ -143,16 +143,16 @@ struct Linking {
     open_incidents: Vec<Incident>,
 }
 
-#[derive(Clone, Copy, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 struct Rollout {
     policy_version: u64,
-    state: &'static str,
+    state: String,
     /// From 1.
     stage: u32,
     stages: usize,
 }
 
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 struct Incident {
     id: u64,
     /// `None` for the whole cluster.
@@ -232,6 +232,11 @@ impl Report {
         self
     }
 
+    /// Whether the node that answered has no data of any cluster.
+    pub fn has_no_members(&self) -> bool {
+        self.problems.iter().any(|problem| problem.kind == NO_MEMBERS)
+    }
+
     /// Adds the nodes whose store is damaged. They come first, because they explain the other problems.
     pub fn with_damage(mut self, damage: &[Damage]) -> Self {
         if !damage.is_empty() {
@@ -301,7 +306,7 @@ impl Node {
             name: node.name.clone(),
             region: node.region.clone(),
             zone: node.zone.clone(),
-            state: node_state(node),
+            state: node_state(node).to_owned(),
             reachable: facts.is_reachable(node),
             replicas: node.replicas,
             votes: node.votes,
@@ -335,7 +340,7 @@ impl Linking {
             let plan = rollout.plan.as_ref()?;
             let stage = rollout.stage.saturating_add(1);
             let stages = plan.stages.len();
-            Some(Rollout { policy_version: plan.policy.as_ref()?.version, state, stage, stages })
+            Some(Rollout { policy_version: plan.policy.as_ref()?.version, state: state.to_owned(), stage, stages })
         });
         let open = reply.incidents.iter().filter(|incident| incident.closed.is_none()).map(|incident| Incident {
             id: incident.id,
@@ -372,7 +377,7 @@ mod tests {
                 .with_gateways(&ListGatewaysReply { gateways, ..Default::default() })
                 .with_health(Ok(Snapshot { faults: vec![fault.clone()], ..Snapshot::default() }));
             let notices = report.notices.iter().filter(|it| it.message.contains("gateway edge"));
-            assert_eq!(Vec::from_iter(notices.map(|it| it.kind)), [kind]);
+            assert_eq!(Vec::from_iter(notices.map(|it| it.kind.as_str())), [kind]);
             assert_eq!(report.faults.unwrap().len(), 1);
         }
     }

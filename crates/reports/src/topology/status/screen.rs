@@ -168,7 +168,7 @@ impl Report {
                 cell(&node.name, 24),
                 cell(&node.region, 14),
                 cell(&node.zone, 14),
-                node.state.to_owned(),
+                node.state.clone(),
                 if node.reachable { "yes" } else { "no" }.to_owned(),
                 node.replicas.to_string(),
                 node.votes.to_string(),
@@ -186,7 +186,7 @@ impl Report {
 
 fn gateway_counts(gateways: &[Gateway]) -> String {
     let mut states = BTreeMap::<&str, usize>::new();
-    gateways.iter().for_each(|gateway| *states.entry(gateway.state).or_default() += 1);
+    gateways.iter().for_each(|gateway| *states.entry(gateway.state.as_str()).or_default() += 1);
     let counts: Vec<_> = states.into_iter().map(|(state, count)| format!("{count} {state}")).collect();
     if counts.is_empty() { "none has reported".to_owned() } else { counts.join(", ") }
 }
@@ -201,7 +201,7 @@ fn gateway_table(gateways: &[Gateway]) -> String {
         let refusals = Vec::from_iter(refusals).join(", ");
         rows.add_row([
             cut_middle(&escaped(&gateway.name), 24),
-            gateway.state.to_owned(),
+            gateway.state.clone(),
             cut_middle(&escaped(&gateway.release), 21),
             if gateway.is_live() { thousands(gateway.connections) } else { "-".to_owned() },
             expiry.split(' ').next().unwrap_or_default().to_owned(),
@@ -229,7 +229,7 @@ fn wrap(text: &str, lines_max: usize) -> Vec<String> {
 }
 
 fn rollout(linking: &Linking) -> String {
-    let current = linking.rollout.map_or("none".to_owned(), |rollout| {
+    let current = linking.rollout.as_ref().map_or("none".to_owned(), |rollout| {
         format!("policy {} is {}, stage {} of {}", rollout.policy_version, rollout.state, rollout.stage, rollout.stages)
     });
     format!("{current}; policy {} is active", linking.policy_version)

@@ -85,7 +85,7 @@ impl BackupFlags {
                  AWS_SECRET_ACCESS_KEY",
             ));
         }
-        program::run(&mut command(layout, bundle, "list")?).await.map(drop).context("--backup")
+        program::succeed(&mut command(layout, bundle, "list")?).await.context("--backup")
     }
 
     /// Refuses to choose this machine's own disk, and to start a new deployment on it, unless that is accepted.

@@ -6,6 +6,7 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use http::header::{ACCEPT, LOCATION};
 use kindred_probe::{http_client, read_body};
 use kindred_process::text::printable;
+use kindred_wire::text;
 use kindred_wire::tls::TlsFailure;
 use serde_json::Value;
 
@@ -75,7 +76,6 @@ async fn get(url: &str) -> anyhow::Result<Value> {
     }
     let advice = "the issuer is the `iss` of your login's JWTs, with any path; without discovery, also pass --jwks";
     ensure!(status.is_success(), "{url} answered {status}; {advice}");
-    let body = read_body(response).await;
-    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&body);
-    serde_json::from_slice(body).map_err(|_| anyhow!("{url} did not answer with JSON; {advice}"))
+    let body = text::decode_lossy(&read_body(response).await).unwrap_or_default();
+    serde_json::from_str(&body).map_err(|_| anyhow!("{url} did not answer with JSON; {advice}"))
 }

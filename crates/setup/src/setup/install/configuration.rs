@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::path::PathBuf;
 
+use kindred_config::{Bootstrap, Config, Listen, Tls, Webhook};
 use kindred_wire::caller::Role;
 use serde_json::json;
 
@@ -34,7 +35,8 @@ pub(super) fn write(
         generated.write(&layout.config(name), &(head + &text), access)
     };
     // A webhook's URL may hold a token.
-    write("kindred.toml", bundle::NODE_OVERRIDES, node(layout, deployment), owners.access(Reader::Supervisor))?;
+    let text = node(layout, deployment)?.to_toml()?;
+    write("kindred.toml", bundle::NODE_OVERRIDES, text, owners.access(Reader::Supervisor))?;
     let variables = gateway(layout, deployment, memory);
     write("gateway.env", bundle::GATEWAY_OVERRIDES, environment(&variables), Access::PUBLIC)?;
     write("probe.env", bundle::PROBE_OVERRIDES, environment(&probe(layout, deployment)), Access::PUBLIC)?;
@@ -66,73 +68,38 @@ fn bucket_variables(bundle: &Bundle) -> anyhow::Result<Vec<(String, String)>> {
     Ok(variables)
 }
 
-/// JSON strings and their arrays are also TOML.
-fn node(layout: &Layout, Deployment { shared, machine, .. }: &Deployment) -> String {
+fn node(layout: &Layout, Deployment { shared, machine, .. }: &Deployment) -> anyhow::Result<Config> {
     let address = machine.advertised(Port::Peer).to_string();
-    let peers = machine.peers.iter().chain(machine.peers.is_empty().then_some((&machine.name, &address)));
-    let peers: Vec<_> = peers.map(|(name, address)| format!("{} = {}", json!(name), json!(address))).collect();
-    let tls = layout.tls(Role::Node);
-    let mut text = format!(
-        r#"
-[node]
-name = {name}
-region = {region}
-zone = {zone}
-address = "{address}"
-data_dir = {data_dir}
-
-[listen]
-gateway = "{client}"
-node = "{peer}"
-operations = "{operations}"
-backend = "{backend}"
-# The agent lists the private address here once there are other machines.
-hosts_file = {hosts}
-
-[cluster]
-regions = {regions}
-peers = {{ {peers} }}
-key_encryption_key = {region_keys}
-# The agent forms the cluster once. A node that loses its data must not form another.
-bootstrap = "manual"
-
-[tls]
-mode = "mutual"
-certificate = {identity}
-key = {identity}
-trust = {trust}
-reload_interval = "1s"
-
-# The timings for several regions, so that adding one needs no restart.
-[raft]
-heartbeat = "100ms"
-election_min = "500ms"
-election_max = "1s"
-
-[backend]
-keys = {backend_keys}
-"#,
-        name = json!(machine.name),
-        region = json!(machine.region),
-        zone = json!(machine.zone),
-        data_dir = json!(layout.node_dir()),
-        client = machine.listen(Port::Client),
-        peer = machine.listen(Port::Peer),
-        operations = machine.listen(Port::NodeMetrics),
-        backend = machine.listen(Port::Backend),
-        hosts = json!(layout.hosts()),
-        regions = json!(shared.regions),
-        peers = peers.join(", "),
-        region_keys = json!(layout.config(bundle::REGION_KEYS)),
-        identity = json!(tls.certificate),
-        trust = json!(tls.trust),
-        backend_keys = json!(layout.config(bundle::BACKEND_KEYS)),
-    );
-    if let Some(url) = &shared.webhook {
-        let secret = layout.config(bundle::WEBHOOK_SECRET);
-        text += &format!("\n[webhooks.app]\nurl = {}\nsecret = {}\n", json!(url), json!(secret));
+    let mut peers = machine.peers.clone();
+    if peers.is_empty() {
+        peers.insert(machine.name.clone(), address.clone());
     }
-    text
+    let keys = layout.config(bundle::REGION_KEYS);
+    let mut config =
+        Config::new(&machine.name, &machine.region, layout.node_dir(), shared.regions.clone(), peers, keys)?;
+    config.node.zone.clone_from(&machine.zone);
+    config.node.address = Some(address);
+    config.listen = Listen {
+        gateway: machine.listen(Port::Client).to_string(),
+        node: machine.listen(Port::Peer).to_string(),
+        operations: machine.listen(Port::NodeMetrics).to_string(),
+        backend: machine.listen(Port::Backend).to_string(),
+        // The agent lists the private address here once there are other machines.
+        hosts_file: Some(layout.hosts()),
+        ..Listen::default()
+    };
+    // The agent forms the cluster once. A node that loses its data must not form another.
+    config.cluster.bootstrap = Bootstrap::Manual;
+    let identity = layout.tls(Role::Node);
+    config.tls = Some(Tls { reload_interval_ms: 1_000, ..Tls::mutual(identity) });
+    // So that adding a region needs no restart.
+    config.raft = config.raft.with_multi_region_timings();
+    config.backend.keys = Some(layout.config(bundle::BACKEND_KEYS));
+    if let Some(url) = shared.webhook.clone() {
+        let secret = layout.config(bundle::WEBHOOK_SECRET);
+        config.webhooks.insert("app".to_owned(), Webhook { url, secret, ca: None, types: Vec::new() });
+    }
+    Ok(config)
 }
 
 fn gateway(layout: &Layout, deployment @ Deployment { shared, machine, .. }: &Deployment, memory: Memory) -> Variables {
@@ -179,6 +146,7 @@ fn probe(layout: &Layout, deployment: &Deployment) -> Variables {
     ]
 }
 
+/// The provider is no Rust program, so its file has no type here. JSON strings and their arrays are also TOML.
 fn oidc(layout: &Layout, deployment @ Deployment { shared, machine, .. }: &Deployment) -> String {
     let app = shared.oidc_redirect_uris.first().and_then(|uri| reqwest::Url::parse(uri).ok());
     format!(

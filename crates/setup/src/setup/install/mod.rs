@@ -32,10 +32,10 @@ use super::summary;
 use crate::deployment::bundle::{self, Bundle};
 use crate::deployment::files::{self, Access};
 use crate::deployment::layout::Layout;
-use crate::deployment::program::Backup;
 use crate::deployment::{
     Deployment, FORMAT, MachineSettings, PendingStep, SharedSettings, Supervisor, authority, cluster, now_s,
 };
+use kindred_reports::backup::Backup;
 
 pub(super) struct Installer<'a> {
     layout: &'a Layout,

@@ -112,7 +112,7 @@ pub(super) async fn check_values(layout: &Layout) -> anyhow::Result<()> {
     ];
     for (service, arguments) in checks {
         let mut check = program::command(arguments)?;
-        program::run(check.envs(service.variables(layout)?)).await.with_context(|| invalid_settings(service))?;
+        program::succeed(check.envs(service.variables(layout)?)).await.with_context(|| invalid_settings(service))?;
     }
     Ok(())
 }

@@ -10,6 +10,7 @@ use std::process::Stdio;
 use anyhow::{Context as _, bail};
 use kindred_probe::http_client;
 use kindred_process::output::{Output, thousands, timestamp};
+use kindred_reports::backup::Restore;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
@@ -42,12 +43,12 @@ pub(super) async fn run(layout: &Layout, args: &Args, mut bundle: Bundle, output
     let stage = installer.stage(&bundle, &machine)?;
     let source = Source::open(layout, &stage.layout, &bundle, args.backup_name.as_deref()).await?;
     let mut restore = source.restore(&stage.layout, args)?;
-    let restored = program::run(restore.args(["--drill", "--accept-loss", &source.chosen.cluster])).await?;
+    let restored: Restore = program::run(restore.args(["--drill", "--accept-loss", &source.chosen.cluster])).await?;
     let provider_ms = source.extract_provider_state(&stage).await?;
     start_node(&stage, variables).await?;
 
-    let accounts = restored["accounts"].as_u64().unwrap_or_default();
-    let until_ms = restored["log"]["wall_ms"].as_u64().unwrap_or(source.chosen.wall_ms);
+    let accounts = restored.contents.accounts;
+    let until_ms = restored.log.wall_ms;
     let mut text = format!(
         "The drill has passed. A node started with {} accounts, and the writes up to {}.\n",
         thousands(accounts),

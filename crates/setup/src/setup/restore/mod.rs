@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use kindred_process::output::{Exit, Output, timestamp};
 use kindred_process::signals::{self, Hangup};
+use kindred_reports::backup::{Restore, RestoreOutcome};
 use kindred_serve::archive::ArchiveArgs;
-use serde_json::Value;
 
 use self::source::Source;
 use super::input::backup::BackupFlags;
@@ -98,7 +98,7 @@ async fn restore(layout: &Layout, args: &Args, mut bundle: Bundle, output: Outpu
     let source = Source::open(layout, &stage.layout, &bundle, args.backup_name.as_deref()).await?;
     if identity.is_some() {
         let preview = rehearse(layout, &stage, &source, args).await.context("nothing was changed")?;
-        running::require_lost(layout, &stage, &preview).await?;
+        running::require_lost(layout, &stage, &preview.addresses).await?;
     }
     let has_provider_state = source.extract_provider_state(&stage).await?.is_some();
     eprintln!("Restoring the backup of {}, and its archived log.", timestamp(source.chosen.wall_ms));
@@ -114,13 +114,15 @@ async fn restore(layout: &Layout, args: &Args, mut bundle: Bundle, output: Outpu
     let mut command = source.restore(layout, args)?;
     let result = program::run(command.args(["--accept-loss", &source.chosen.cluster])).await?;
     files::write_json(&layout.pending_step(), &PendingStep::TakeOver, Access::PRIVATE)?;
-    match result["new_incarnation"].as_u64() {
-        Some(incarnation) => {
-            eprintln!("The cluster now has the incarnation {incarnation}.");
-            installed.restored_until_ms = result["log"]["wall_ms"].as_u64();
+    match result {
+        RestoreOutcome::Planned(restore) => {
+            eprintln!("The cluster now has the incarnation {}.", restore.new_incarnation);
+            installed.restored_until_ms = Some(restore.log.wall_ms);
             installed.restored = Some(source.chosen);
         }
-        None => eprintln!("The interrupted command had already restored its backup, which stays."),
+        RestoreOutcome::Skipped { .. } => {
+            eprintln!("The interrupted command had already restored its backup, which stays.")
+        }
     }
     installed.start(output).await
 }
@@ -142,7 +144,7 @@ fn new_machine(
 }
 
 /// Checks the backup, its log, the keys and the settings as the real restore does, and returns its preview.
-async fn rehearse(layout: &Layout, stage: &Stage, source: &Source, args: &Args) -> anyhow::Result<Value> {
+async fn rehearse(layout: &Layout, stage: &Stage, source: &Source, args: &Args) -> anyhow::Result<Restore> {
     if let Some(directory) = stage.deployment.shared.backup_directory(layout) {
         let advice = "a restore records itself there, so copy the backups to a writable place, and pass that with \
                       --backup, and this directory with --archive";

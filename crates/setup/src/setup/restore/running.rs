@@ -12,8 +12,6 @@ use kindred_process::output::Exit;
 use kindred_wire::caller::Role;
 use kindred_wire::net::{Net as _, Tcp};
 use kindred_wire::tls::{Files, Tls};
-use serde::Deserialize as _;
-use serde_json::Value;
 use tokio::time::timeout;
 
 use crate::deployment::bundle::CA_CERTIFICATE;
@@ -24,15 +22,18 @@ use crate::setup::status;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// `preview` is that of `kindred ctl backup restore`.
-pub(super) async fn require_lost(layout: &Layout, stage: &Stage, preview: &Value) -> anyhow::Result<()> {
-    let nodes = BTreeMap::<String, String>::deserialize(&preview["addresses"])?;
+/// `nodes` has the peer addresses in the backup.
+pub(super) async fn require_lost(
+    layout: &Layout,
+    stage: &Stage,
+    nodes: &BTreeMap<String, String>,
+) -> anyhow::Result<()> {
     let listed = async { cluster::connect(layout, Role::Operator).ok()?.machines().await.ok() };
-    let (listed, probed, running) = tokio::join!(listed, status::probe(&stage.layout), running_nodes(stage, &nodes));
+    let (listed, probed, running) = tokio::join!(listed, status::probe(&stage.layout), running_nodes(stage, nodes));
     let running = running?;
     let evidence = if listed.is_some() {
         "this machine's cluster still works".to_owned()
-    } else if probed.is_ok_and(|report| report["ok"] == true) {
+    } else if probed.is_ok_and(|report| report.failure.is_none()) {
         format!("the deployment still works at {}", stage.deployment.shared.url())
     } else if !running.is_empty() && 2 * running.len() >= nodes.len() {
         // Of two machines, one has the only vote.

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 
 use anyhow::Context as _;
 use kindred_process::output::Exit;
+use kindred_reports::backup::{Backup, Extracted};
 use tokio::process::Command;
 
 use super::Args;
 use crate::deployment::bundle::{BACKUP_CREDENTIALS, BACKUP_KEY, Bundle, NODE_OVERRIDES};
 use crate::deployment::files;
 use crate::deployment::layout::Layout;
-use crate::deployment::program::{self, Backup};
+use crate::deployment::program;
 use crate::setup::input::backup;
 use crate::setup::install::stage::Stage;
 
@@ -42,9 +43,10 @@ impl Source {
             let mut verify = backup::command(layout, bundle, "verify")?;
             // The restore checks the log, and its error has the right advice.
             verify.args(["--without-archive", "--name", &newest.name, "--backup-key"]).arg(machine.config(BACKUP_KEY));
-            if let Err(error) = program::run(&mut verify).await {
-                // The error names the backup. Its advice is about the flags of the other command.
-                failures.extend(error.to_string().split("; ").next().map(str::to_owned));
+            if let Err(error) = program::succeed(&mut verify).await {
+                // The error's advice is about the flags of the other command.
+                let cause = error.downcast_ref::<Exit>().and_then(Exit::cause);
+                failures.push(cause.map_or_else(|| error.to_string(), |cause| format!("{}: {cause}", newest.name)));
                 continue;
             }
             let successor = all.iter().find(|it| it.cluster == newest.cluster && it.incarnation > newest.incarnation);
@@ -88,10 +90,9 @@ impl Source {
             return Ok(None);
         }
         let mut command = self.command(&stage.layout, "extract")?;
-        let extracted = program::run(command.arg("--out").arg(stage.layout.oidc_state())).await.context(
+        let Extracted { wall_ms, .. } = program::run(command.arg("--out").arg(stage.layout.oidc_state())).await.context(
             "cannot read the OpenID Connect provider's state (choose another --backup-name, or pass --run-oidc false)",
         )?;
-        let wall_ms = extracted["wall_ms"].as_u64();
         if wall_ms.is_none() {
             eprintln!("kindred: warning: no backup has the OpenID Connect provider's state, so its users log in again");
         }

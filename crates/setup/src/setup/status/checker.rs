@@ -4,8 +4,9 @@ use std::net::TcpListener;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure};
+use kindred_node::operations::ReadyBody;
 use kindred_probe::{http_client, read_body};
-use serde_json::Value;
+use kindred_reports::topology::status::{Level, Report};
 use tokio::time::{Instant, sleep};
 
 use super::{Check, Failure, POLL_INTERVAL, PUBLIC_URL, REQUEST_TIMEOUT, backups, outcome, sign_in};
@@ -63,7 +64,7 @@ impl Checker<'_> {
         checks.push(task(Task::Machines, "this machine is a member"));
         let report = self.report().await;
         checks.push(cluster_check(&report));
-        checks.extend(report.as_ref().ok().and_then(sign_in::refused_logins));
+        checks.extend(report.as_ref().ok().and_then(|it| sign_in::refused_logins(it.faults.as_ref()?)));
         checks.extend(backups::checks(self, &status, report.as_ref().ok()).await);
         let has_failed = |it: &Task| status.outcome(*it).is_some_and(|outcome| outcome.is_err());
         checks.extend([Task::Invitations, Task::IdleSweep].into_iter().filter(has_failed).map(|it| task(it, "")));
@@ -85,15 +86,17 @@ impl Checker<'_> {
             return Ok("running".to_owned());
         }
         let body = read_body(response).await;
-        let answer: Value = serde_json::from_slice(&body).unwrap_or_default();
-        let why = match answer["why"].as_array() {
-            Some(reasons) => reasons.iter().filter_map(Value::as_str).collect::<Vec<_>>().join("; "),
-            None => String::from_utf8_lossy(&body).into_owned(),
+        let why = match serde_json::from_slice::<ReadyBody>(&body) {
+            Ok(body) => body.why.join("; "),
+            Err(_) => String::from_utf8_lossy(&body).into_owned(),
         };
+        let has_lost_data = matches!(service, Service::Node)
+            && !self.layout.pending_step().exists()
+            && self.report().await.is_ok_and(|report| report.has_no_members());
         let restore = format!("kindred setup restore {} --reset", self.layout.recovery_file().display());
         // The node's own advice would form an empty cluster, whose backups would then be the newest.
         ensure!(
-            !why.contains("ctl init") || self.layout.pending_step().exists(),
+            !has_lost_data,
             "{} has no data; mount its volume, or run `{restore}`. Do not form a new cluster",
             self.layout.node_dir().display()
         );
@@ -101,7 +104,7 @@ impl Checker<'_> {
     }
 
     /// What `kindred ctl status` prints.
-    async fn report(&self) -> anyhow::Result<Value> {
+    async fn report(&self) -> anyhow::Result<Report> {
         program::report(&mut program::ctl(self.layout, &["status", "--timeout", "8s"])?).await
     }
 
@@ -130,20 +133,17 @@ impl Checker<'_> {
     }
 }
 
-fn cluster_check(report: &anyhow::Result<Value>) -> Check {
+fn cluster_check(report: &anyhow::Result<Report>) -> Check {
     let report = match report {
         Ok(report) => report,
         Err(error) => return Check::new("cluster", Err(anyhow!("{error:#}"))),
     };
-    let result = match report["problems"][0]["message"].as_str() {
-        Some(problem) if report["status"] != "healthy" => Err(anyhow!("{problem}; see `kindred ctl status`")),
-        _ => Ok("healthy".to_owned()),
+    let result = match report.problems.first() {
+        Some(problem) => Err(anyhow!("{}; see `kindred ctl status`", problem.message)),
+        None => Ok("healthy".to_owned()),
     };
-    Check::new("cluster", result).with(if report["status"] == "degraded" {
-        Failure::Degraded
-    } else {
-        Failure::Temporary
-    })
+    let failure = if report.status == Level::Degraded { Failure::Degraded } else { Failure::Temporary };
+    Check::new("cluster", result).with(failure)
 }
 
 async fn until_passed(

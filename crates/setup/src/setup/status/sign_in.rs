@@ -1,11 +1,11 @@
 //! The checks of whether users can sign in. The probe alone cannot tell, because it uses no login.
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use kindred_gateway::metrics::JWKS_VALID;
 use kindred_health::faults::{Fault, FaultState, Severity};
 use kindred_health::steps::Step;
+use kindred_probe::report::Report;
 use kindred_probe::{http_client, read_body};
-use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::{Check, Checker, Failure, REQUEST_TIMEOUT};
@@ -29,9 +29,8 @@ pub(super) async fn login_keys(checker: &Checker<'_>, http: &reqwest::Client) ->
     Ok(format!("the gateway has the keys of {}", deployment.shared.issuer))
 }
 
-/// A wrong issuer or audience shows only in what happens to real users. `report` is that of `kindred ctl status`.
-pub(super) fn refused_logins(report: &Value) -> Option<Check> {
-    let faults = Vec::<Fault>::deserialize(&report["faults"]).ok()?;
+/// A wrong issuer or audience shows only in what happens to real users.
+pub(super) fn refused_logins(faults: &[Fault]) -> Option<Check> {
     let fault = faults.iter().find(|fault| {
         fault.state == FaultState::Active && fault.severity != Severity::Notice && fault.step() == Step::SignIn
     })?;
@@ -42,8 +41,9 @@ pub(super) fn refused_logins(report: &Value) -> Option<Check> {
 pub(super) async fn public_url(Checker { layout, deployment }: &Checker<'_>) -> anyhow::Result<String> {
     let report = probe(layout).await?;
     let url = deployment.shared.url();
-    let [cause, advice] = ["cause", "advice"].map(|field| report["failure"][field].as_str().unwrap_or_default());
-    ensure!(report["ok"] == true, "{url}: {cause}. {advice}");
+    if let Some(failure) = report.failure {
+        bail!("{url}: {}. {}", failure.problem.cause, failure.problem.advice);
+    }
     if let Some(domain) = deployment.shared.oidc_domain.as_ref().filter(|_| deployment.runs_oidc()) {
         let discovery = format!("https://{domain}/.well-known/openid-configuration");
         let sent = http_client(None)?.get(discovery).timeout(REQUEST_TIMEOUT).send().await;
@@ -61,7 +61,7 @@ pub(super) async fn public_url(Checker { layout, deployment }: &Checker<'_>) -> 
 }
 
 /// Runs one round of the machine's probe, and returns its report.
-pub async fn probe(layout: &Layout) -> anyhow::Result<Value> {
+pub async fn probe(layout: &Layout) -> anyhow::Result<Report> {
     let mut probe = program::command(&["probe"])?;
     probe.envs(Service::Probe.variables(layout)?);
     probe.env_remove("KINDRED_PROBE_INTERVAL").env_remove("KINDRED_PROBE_LISTEN_OPERATIONS");
@@ -78,7 +78,7 @@ mod tests {
     fn only_a_fault_that_keeps_users_from_signing_in_now_fails_the_check() {
         let fails = |state: &str, severity: &str, step: &str| {
             let fault = json!({ "state": state, "severity": severity, "symptoms": [{ "step": step }] });
-            refused_logins(&json!({ "faults": [fault] })).is_some_and(|check| !check.ok)
+            refused_logins(&[serde_json::from_value(fault).unwrap()]).is_some_and(|check| !check.ok)
         };
         assert!(fails("active", "outage", "sign_in"));
         assert!(!fails("recovering", "outage", "sign_in"));
