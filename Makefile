@@ -55,7 +55,8 @@ NPM_PACKAGES := sdk/node_modules/.package-lock.json web/node_modules/.package-lo
 	examples/login/node_modules/.package-lock.json site/node_modules/.package-lock.json
 # The releases whose data every later commit opens, as VERSION=COMMIT.
 RELEASES := 0.1.0=f484e6e 0.2.0=4275f00d 0.3.0=6d76876b 0.4.0=9434b07b
-LAST_RELEASE = $(lastword $(subst =, ,$(RELEASES)))
+FIRST_RELEASE = $(word 2,$(subst =, ,$(RELEASES)))
+LAST_RELEASE =  $(lastword $(subst =, ,$(RELEASES)))
 # The load that the public gateway of the last release must carry in front of today's nodes.
 MIXED_FLEET := --systems kindred --rounds 1 --only renewal,unlink,restart,gateway-storm --devices 100 --pages 20 \
 	--stored-accounts 500 --seconds 3 --renewals 20 --pairings 10 --unlinks 10 --factor 2 --backlog-seconds 120
@@ -297,15 +298,15 @@ screenshots: kindred $(NPM_PACKAGES) ## retake the pictures in docs/images on a 
 tidy: ## run the repository lints
 	@cargo test --quiet --workspace --test tidy
 
-upgrade-test: programs ### upgrade a cluster from each of RELEASES under load, roll back and finalize; run the last one's clients
+upgrade-test: programs ### upgrade two clusters from the last release under load, and run its clients
 	@mkdir -p histories
 	@for release in $(RELEASES); do \
-		previous=$$(scripts/build-previous "$${release#*=}"); \
-		scripts/check-protos verify "$${release%=*}" "$$(dirname "$$previous")/source"; \
-		"$(KINDRED)" chaos upgrade --from "$$previous" --seed "$(SEED)" \
-			--history "histories/upgrade-from-$${release%=*}.jsonl"; \
+		scripts/check-protos verify "$${release%=*}" "$$(dirname "$$(scripts/build-previous "$${release#*=}")")/source"; \
 	done
 	@previous=$$(scripts/build-previous $(LAST_RELEASE)); \
+		"$(KINDRED)" chaos upgrade --from "$$previous" --seed "$(SEED)" --history histories/upgrade.jsonl; \
+		"$(KINDRED)" chaos upgrade --from "$$previous" --began-with "$$(scripts/build-previous $(FIRST_RELEASE))" \
+			--seed "$(SEED)" --history histories/upgrade-of-old-cluster.jsonl; \
 		"$(KINDRED)" bench fleet --gateway "$$previous" $(MIXED_FLEET); \
 		KINDRED_BIN="$(KINDRED)" scripts/test-released-clients "$$(dirname "$$previous")/source"
 

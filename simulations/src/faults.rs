@@ -98,9 +98,9 @@ faults! {
     LeaderTransfer = "leader_transfer",
     /// A node restarts with a wrong configuration, and later with the correct one.
     BadConfig = "bad_config",
-    /// A node on the first release restarts on the current one.
+    /// A node on the last release restarts on the current one.
     Upgrade = "upgrade",
-    /// A node restarts on the first release.
+    /// A node restarts on the last release.
     Rollback = "rollback",
     /// An operator tries to raise the cluster version.
     FinalizeUpgrade = "finalize_upgrade",
@@ -261,9 +261,9 @@ pub enum Injection {
     LeaderTransfer { node: usize, to: usize },
     /// Restarts the process without its region's keys, and again with them when the fault heals.
     BadConfig { node: usize, for_ms: u64 },
-    /// Restarts a node of the first release on the current one.
+    /// Restarts a node of the last release on the current one.
     Upgrade { node: usize, down_ms: u64 },
-    /// Restarts the node on the first release, unless the upgrade may have been finalized.
+    /// Restarts the node on the last release, unless the upgrade may have been finalized.
     Rollback { node: usize, down_ms: u64 },
     /// Sends FinalizeUpgrade to the node.
     FinalizeUpgrade { node: usize },

@@ -21,7 +21,7 @@ use crate::{Error, MESSAGE_BYTES_MAX, Name, PartName};
 const MAGIC: &[u8; 15] = b"kindred-backup\n";
 /// The version of a backup that is one file.
 pub(crate) const SINGLE_FILE: u32 = 1;
-/// The version of a manifest and its parts. Release 0.2.0 reports it as too new, and never deletes such a file.
+/// The version of a manifest and its parts.
 pub(crate) const PER_SHARD: u32 = 2;
 const TAG_BYTES: usize = 32;
 /// DEFLATE makes random data slightly larger.

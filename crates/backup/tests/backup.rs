@@ -373,7 +373,6 @@ fn a_plan_uses_its_incarnation_at_once_and_is_a_restore_after_its_last_node() {
     }
     location.record_plan(plan, Some(0)).unwrap();
     assert_eq!(location.list().unwrap().restores, [Restore { backup: name(1), incarnation: 16 }]);
-    assert!(root.path().join(format!("{CLUSTER}.incarnation-16")).exists(), "release 0.2.0 reads only this marker");
 }
 
 /// Opening sends no request, and every endpoint here is on loopback.

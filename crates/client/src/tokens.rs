@@ -27,9 +27,9 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use futures::FutureExt as _;
-use kindred_core::crypto::request_hash::{METHOD_RENEW, renew};
 use kindred_core::env::Env;
 use kindred_core::id::RequestId;
+use kindred_core::request_hash::{METHOD_RENEW, renew};
 use kindred_wire::convert::{Invalid, raw};
 use kindred_wire::pb::admin::v1::admin_client::AdminClient;
 use kindred_wire::pb::edge::v1::keys_client::KeysClient;

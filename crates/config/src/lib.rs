@@ -21,7 +21,6 @@ mod preflight;
 pub mod region_keys;
 pub mod show;
 mod tls;
-mod upgrade;
 mod write;
 
 use std::collections::BTreeMap;
@@ -29,7 +28,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use anyhow::{Context as _, anyhow};
-use kindred_core::cluster::features::{Feature, Features};
 use kindred_core::id::ClusterId;
 use kindred_process::log_filter::{self, LogFilter};
 use kindred_process::size;
@@ -44,7 +42,6 @@ pub use self::limits::Limits;
 pub use self::load::Overrides;
 pub use self::origin::{Entry, Origin};
 pub use self::tls::{Mode, Tls};
-pub use self::upgrade::Upgrade;
 
 /// The value that disables a listener, or splits by size.
 pub const OFF: &str = "off";
@@ -112,11 +109,6 @@ pub struct Config {
     /// This section decides when the cluster rebuilds a failed node's replicas on other nodes.
     #[serde(default)]
     pub placement: Placement,
-    /// This section matters only in a cluster that was upgraded from release 0.1.0. There, features that could break an
-    /// old client or widen a right stay off until you enable them. Set a key on every node; it takes effect as soon as
-    /// one node has it. Other clusters have all of these features.
-    #[serde(default)]
-    pub upgrade: Upgrade,
     /// This section configures the log, which the node writes to standard error. Metrics are served on
     /// `listen.operations`, and the `OTEL_*` environment variables configure traces.
     #[serde(default)]
@@ -485,13 +477,6 @@ impl Telemetry {
 }
 
 impl Config {
-    /// The features for a cluster that began at cluster version 1. Release 0.1.0 had no `[admission]` section, so
-    /// whoever has changed it wants its limits.
-    pub fn features(&self) -> Features {
-        let is_limited = self.admission.for_node() != Admission::default().for_node();
-        self.upgrade.features().into_iter().chain(is_limited.then_some(Feature::RateLimits)).collect()
-    }
-
     /// The address that other nodes dial. Always `Some` in a validated configuration.
     pub fn address(&self) -> Option<&String> {
         self.node.address.as_ref().or_else(|| self.cluster.peers.get(&self.node.name))

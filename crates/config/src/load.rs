@@ -295,16 +295,6 @@ mod tests {
     }
 
     #[test]
-    fn each_feature_is_enabled_by_its_key() {
-        assert!(load(FILE).unwrap().features().is_empty());
-        assert_eq!(load_with(FILE, &[("KINDRED_ADMISSION__DEVICE_PER_MINUTE", "5")]).unwrap().features().len(), 1);
-        for feature in kindred_core::cluster::features::Feature::ALL {
-            let variable = format!("KINDRED_{}", feature.key().replace('.', "__").to_uppercase());
-            assert_eq!(load_with(FILE, &[(&variable, "true")]).unwrap().features(), [feature].into());
-        }
-    }
-
-    #[test]
     fn a_log_filter_that_would_silence_the_node_gives_way_to_the_default() {
         let filter = load(&format!("{FILE}[telemetry]\nlog = 'inof'")).unwrap().telemetry.log_filter().unwrap();
         assert_eq!(filter.env_filter().max_level_hint(), Some(tracing_subscriber::filter::LevelFilter::INFO));

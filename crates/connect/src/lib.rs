@@ -25,9 +25,7 @@ use kindred_wire::net::{Net, Tcp};
 use kindred_wire::pb::session::v1::EndReason;
 use kindred_wire::pb::session::v1::why_signed_out_request::Which;
 use kindred_wire::reason::{Reason, Retry};
-use kindred_wire::status::{
-    EXPECTED, INCIDENT, INCIDENT_MESSAGE, POLICY_VERSION, WHY, metadata, root_cause, tombstone,
-};
+use kindred_wire::status::{EXPECTED, POLICY_VERSION, WHY, metadata, root_cause, tombstone};
 use kindred_wire::tls::{Pattern, Tls, TlsFailure};
 
 use crate::keys::KeyFile;
@@ -300,12 +298,6 @@ pub fn rpc_error(operation: &str, error: &Error) -> anyhow::Error {
     let code = if is_retryable(reason) { exit::UNAVAILABLE } else { exit::REFUSED };
     let metadata = error.status().map(metadata).unwrap_or_default();
     let sent = error.status().map_or(reason.advice(), tonic::Status::message);
-    // A node of release 0.1.0 sends its explanation only in the metadata.
-    let unconfirmed = metadata.get(INCIDENT).zip(metadata.get(INCIDENT_MESSAGE));
-    let unconfirmed = unconfirmed.filter(|_| reason == Reason::IncidentFrozen).map(|(id, text)| {
-        format!("incident {id} is open ({text}); wait, or run the command again with --confirm-incident {id}")
-    });
-    let sent = unconfirmed.as_deref().unwrap_or(sent);
     let (details, explanation) = match metadata.get(WHY) {
         Some(why) => (String::new(), if sent == reason.advice() { why.as_str() } else { sent }),
         None => (details(error), sent),

@@ -7,13 +7,10 @@ use kindred_reports::topology::status::{FORMING, Report};
 use crate::rpc_error;
 
 /// Checks that `node` and all members of shards are registered, and that `node` agrees with the registry on the cluster
-/// version. `operator` must be connected to that node. A node of the first release cannot tell, and passes.
+/// version. `operator` must be connected to that node.
 pub async fn check_registered(operator: &Client, node: &str) -> Result<(), String> {
-    let status = match operator.cluster_status().await {
-        Ok(status) => status,
-        Err(error) if error.status().is_some_and(|status| status.code() == tonic::Code::Unimplemented) => return Ok(()),
-        Err(error) => return Err(rpc_error("get cluster status", &error).to_string()),
-    };
+    let status =
+        operator.cluster_status().await.map_err(|error| rpc_error("get cluster status", &error).to_string())?;
     if let Some(forming) = Report::new(&status, None, None).problems.into_iter().find(|it| it.kind == FORMING) {
         return Err(forming.message);
     }

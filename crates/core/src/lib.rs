@@ -13,17 +13,26 @@
 //! protobuf or async. **Invariant:** the state machine never iterates over a hash map, and takes time and randomness
 //! only from the log entry.
 //!
-//! Start with [`model`], then read `command`, `state`, `apply`, `invariants`, `authenticate` and `query` in
-//! [`state_machine`]. A link is applied in `state_machine/apply/account.rs`.
+//! Start with [`model`] and [`state`], then read `command`, `apply`, `authenticate` and `query` in [`state_machine`]. A
+//! link is applied in `state_machine/apply/link.rs`.
 //!
-//! - [`id`], [`limits`], [`env`](mod@env): identifiers, every bound, and the interfaces for time and randomness.
-//! - [`code`], [`reconcile`]: pairing by typed code; comparing a client's view with the session set.
-//! - [`account`]: permissions, audit trail, idle expiry, suspensions, export bundles and the digest chain.
-//! - [`handoff`]: progress and stalls of a history transfer to a new session.
-//! - [`crypto`]: signed encodings, signature verification, nonces and region keys.
-//! - [`cluster`]: shard map, node registry, replica placement and membership planning.
-//! - [`migration`]: moving accounts between regions and slots between shards.
-//! - [`disaster_recovery`]: incarnations, and repair of state that a disaster recovery lost.
+//! # Layers
+//!
+//! A module imports only from the rows below its own, which `tests/tests/tidy/layers.rs` enforces.
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `state_machine` | Commands: authenticating and applying them; queries |
+//! | `migration`, `request_hash` | Moving accounts and slots, and export bundles; what a device proof covers |
+//! | `reconcile` | Comparing a client's view with the session set |
+//! | `state` | A shard's keys and records, and the view that reads them |
+//! | `cluster`, `invariants`, `outcome` | Shard map, node registry and placement; checks of a change; replies |
+//! | `account` | Permissions, audit trail, expiry, suspensions, events and the digest chain |
+//! | `code`, `handoff`, `linking` | Typed codes; history transfers; linking policies and incidents |
+//! | `crypto`, `disaster_recovery` | Signed encodings, nonces and region keys; incarnations and repairs |
+//! | `model` | Accounts, sessions, tombstones and tickets |
+//! | `id` | Identifiers and public keys |
+//! | `env`, `legacy`, `limits` | Time and randomness; what remains for old data; every bound |
 
 pub mod account;
 pub mod cluster;
@@ -33,13 +42,18 @@ pub mod disaster_recovery;
 pub mod env;
 pub mod handoff;
 pub mod id;
+pub mod invariants;
+pub mod legacy;
 pub mod limits;
 pub mod linking;
 pub mod migration;
 pub mod model;
 #[cfg(kindred_mutants)]
 pub mod mutants;
+pub mod outcome;
 pub mod reconcile;
+pub mod request_hash;
+pub mod state;
 pub mod state_machine;
 
 /// A hook for a deliberate bug: one statement that calls the crate's `mutants` module. It is compiled only under

@@ -194,7 +194,7 @@ pub const ACK_EFFECTS_MAX: usize = 256;
 
 /// Most timers returned by one read.
 pub const TIMERS_SEEN_MAX: usize = 512;
-/// Most timers that [`crate::state_machine::state::due_timers`] scans to find matching ones.
+/// Most timers that [`crate::state::due_timers`] scans to find matching ones.
 pub const TIMERS_PASSED_MAX: usize = 16_384;
 
 /// Highest epoch, version or session number of an imported account. Leaves room to grow without overflow.
@@ -274,7 +274,7 @@ pub const EXPORT_ACCOUNTS_MAX: usize = 64;
 /// Most tombstones, stubs or ticket outcomes (each) of an account that is exported without history pieces.
 pub const BUNDLE_RECORDS_MAX: usize = 2_048;
 /// Largest page of accounts in an export. A longer history is exported in pieces. It is measured by
-/// [`crate::account::bundle::Bundle::size_estimate`].
+/// [`crate::migration::bundle::Bundle::size_estimate`].
 pub const BUNDLE_BYTES_MAX: usize = 1024 * 1024;
 
 /// Most records of an account that can migrate to another region before cluster version 5.

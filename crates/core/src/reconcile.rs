@@ -3,7 +3,7 @@
 use crate::account::set_digest;
 use crate::id::{Digest, SessionId};
 use crate::model::{Account, Session, SetChange, Stub, Tombstone};
-use crate::state_machine::state::{Key, ReadError, Record, View, changes};
+use crate::state::{Key, ReadError, Record, View, changes};
 
 /// The session set that a client claims to have.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -11,7 +11,6 @@ use kindred_wire::pb::admin::v1::{AccountSummary, ListAccountsRequest};
 use serde_json::json;
 
 use super::export::format_account;
-use super::observe::is_unimplemented;
 
 const LIMIT_MAX: u32 = 100_000;
 
@@ -82,10 +81,7 @@ async fn read(client: &Client, args: &Args) -> anyhow::Result<(Vec<AccountSummar
     let limit = args.limit as usize;
     while accounts.len() <= limit {
         request.page_size = u32::try_from(ACCOUNTS_SCANNED_MAX.min(limit + 1 - accounts.len()))?;
-        let page = client.list_accounts(request.clone()).await.map_err(|error| match is_unimplemented(&error) {
-            true => Exit::refused("list: the node that answered runs a release that cannot list accounts; upgrade it"),
-            false => rpc_error("list", &error),
-        })?;
+        let page = client.list_accounts(request.clone()).await.map_err(|error| rpc_error("list", &error))?;
         accounts.extend(page.accounts);
         if page.next.is_empty() {
             break;

@@ -25,9 +25,6 @@ pub struct Args {
     /// Continue an interrupted export to the same file.
     #[arg(long)]
     resume: bool,
-    /// Do not warn if nodes that run release 0.1.0 left the deleted accounts out.
-    #[arg(long)]
-    allow_missing_deleted: bool,
 }
 
 pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result<()> {
@@ -155,12 +152,6 @@ fn print_summary(
 
 /// Fails if the file lacks an account that exists.
 fn check_omissions(args: &Args, extent: &Extent) -> anyhow::Result<()> {
-    if extent.omits_deleted && !args.allow_missing_deleted {
-        eprintln!(
-            "kindred: warning: deleted accounts are missing, because a node runs release 0.1.0; upgrade every node \
-             and export again"
-        );
-    }
     if extent.too_large == 0 {
         return Ok(());
     }

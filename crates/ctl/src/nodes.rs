@@ -11,7 +11,7 @@ use kindred_wire::pb::admin::v1::{
 };
 use serde_json::{Value, json};
 
-use super::{observe, scale};
+use super::scale;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -111,7 +111,7 @@ pub(super) struct ClusterStatus {
 
 impl ClusterStatus {
     pub(super) async fn get(client: &Client) -> anyhow::Result<Self> {
-        let mut details = observe::cluster_status(client).await.rpc_context("get cluster status")?;
+        let mut details = client.cluster_status().await.rpc_context("get cluster status")?;
         if details.is_stale {
             eprintln!("The metadata shard has no quorum. This is the last state known to the node that answered.");
         }

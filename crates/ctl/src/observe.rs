@@ -7,7 +7,6 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use kindred_client::{Client, Error, RetryPolicy};
 use kindred_connect::{ClusterArgs, is_final, rpc_error};
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_node::damage::Damage;
 use kindred_reports::topology::has_leader;
 use kindred_wire::caller::Role;
@@ -15,7 +14,7 @@ use kindred_wire::net::Net;
 use kindred_wire::pb::admin::v1::GetClusterStatusReply;
 use kindred_wire::reason::Reason;
 use tokio::time::{Instant, timeout_at};
-use tonic::{Code, Status};
+use tonic::Status;
 
 /// A node without a quorum may take 8 s to give up on the metadata shard and on the other shards' leaders.
 const READ_TIMEOUT: Duration = Duration::from_secs(12);
@@ -53,11 +52,11 @@ impl Observer {
             let client = Client::connect(self.net.clone(), std::slice::from_ref(address));
             async move {
                 let client = client?.with_retry_policy(RETRY_POLICY);
-                let reply = cluster_status(&client).await;
+                let reply = client.cluster_status().await;
                 let damage = reply.as_ref().err().and_then(Error::status).and_then(Damage::from_status);
                 let status = match reply {
                     Err(error) if error.reason() == Some(Reason::ShardUnavailable) => {
-                        GetClusterStatusReply { is_stale: true, ..first_release_status() }
+                        GetClusterStatusReply { is_stale: true, ..GetClusterStatusReply::default() }
                     }
                     status => status?,
                 };
@@ -90,39 +89,16 @@ impl Observer {
 }
 
 impl Observation {
-    /// Whether the other nodes can add nothing: it is current, is not from the first release, which reports only the
-    /// topology, and has no shard without a leader, which a damaged node may explain.
+    /// Whether the other nodes can add nothing: it is current, and has no shard without a leader, which a damaged node
+    /// may explain.
     fn is_final(&self) -> bool {
         let mut shards = self.status.topology.iter().flat_map(|topology| &topology.shards);
         let has_leaders = shards.all(|shard| shard.slots == 0 || has_leader(shard));
-        !self.status.is_stale && !self.status.nodes.is_empty() && has_leaders
+        !self.status.is_stale && has_leaders
     }
 
     fn rank(&self) -> (bool, Option<u64>, usize) {
         let version = self.status.topology.as_ref().map(|topology| topology.version);
         (!self.status.is_stale, version, self.status.nodes.len())
     }
-}
-
-/// Falls back to GetTopology for a node of the first release.
-pub(super) async fn cluster_status(client: &Client) -> Result<GetClusterStatusReply, Error> {
-    match client.cluster_status().await {
-        Err(error) if is_unimplemented(&error) => {
-            Ok(GetClusterStatusReply { topology: Some(client.topology().await?), ..first_release_status() })
-        }
-        reply => reply,
-    }
-}
-
-fn first_release_status() -> GetClusterStatusReply {
-    GetClusterStatusReply {
-        cluster_version: ClusterVersion::INITIAL.0,
-        target_version: ClusterVersion::LATEST.0,
-        blockers: vec!["the node that answered runs the first release; upgrade it".to_owned()],
-        ..GetClusterStatusReply::default()
-    }
-}
-
-pub(super) fn is_unimplemented(error: &Error) -> bool {
-    error.status().is_some_and(|status| status.code() == Code::Unimplemented)
 }

@@ -10,7 +10,7 @@ use kindred_process::text::escaped;
 use kindred_reports::topology::status::{Level, Report};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::observe::{Observation, Observer, is_unimplemented};
+use super::observe::{Observation, Observer};
 
 const WAIT_DEFAULT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -79,8 +79,6 @@ async fn read(observer: &Observer, args: &Args) -> anyhow::Result<Report> {
     }
     Ok(match health {
         Ok(Ok(snapshot)) => report.with_health(Ok(snapshot.into())),
-        // Release 0.1.0 has no pairing health.
-        Ok(Err(error)) if is_unimplemented(&error) => report,
         Ok(Err(error)) => report.with_health(Err(error.to_string())),
         Err(_) => report.with_health(Err(format!("no node answered in {} s", LINKING_TIMEOUT.as_secs()))),
     })

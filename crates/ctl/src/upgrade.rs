@@ -4,9 +4,6 @@ use std::time::Duration;
 
 use kindred_client::Client;
 use kindred_connect::RpcContext as _;
-use kindred_core::cluster::features::Feature;
-use kindred_core::cluster::settings::{Settings, UPGRADED_FROM};
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_process::output::{self, Exit, Output, table};
 use kindred_reports::records::json_list;
 use kindred_reports::topology::balance::Balance;
@@ -30,7 +27,6 @@ pub(super) enum Command {
 pub(super) async fn run(client: &Client, command: Command, output: Output) -> anyhow::Result<()> {
     let mut status = ClusterStatus::get(client).await?;
     if matches!(command, Command::Finalize) {
-        // The node checks this too, unless it is too old to know the call.
         if !status.details.blockers.is_empty() {
             return Err(Exit::refused(format!("finalize: {}", status.details.blockers.join("; "))));
         }
@@ -45,7 +41,6 @@ pub(super) async fn run(client: &Client, command: Command, output: Output) -> an
     }
     let members: Vec<_> = status.topology.nodes.iter().filter(|node| node.state() != NodeState::Gone).collect();
     let GetClusterStatusReply { cluster_version, target_version, blockers, .. } = &status.details;
-    let disabled = disabled_features(&status.details);
     if output == Output::Json {
         let node = |node: &&NodeStanding| {
             let details = status.node(&node.name);
@@ -60,7 +55,6 @@ pub(super) async fn run(client: &Client, command: Command, output: Output) -> an
         return output::json(&json!({
             "cluster_version": cluster_version, "target_version": target_version,
             "finalized": cluster_version >= target_version, "blockers": blockers, "nodes": json_list(&members, node),
-            "disabled_features": disabled,
         }));
     }
     let mut rows = table(&["node", "version", "commit", "supports", "data directory"]);
@@ -75,22 +69,10 @@ pub(super) async fn run(client: &Client, command: Command, output: Output) -> an
         ]);
     }
     println!("{rows}\n{}", summary(&status.details));
-    if !disabled.is_empty() {
-        println!("Some or all nodes do not enable these (docs/how-to/upgrade.md): {}.", disabled.join(", "));
-    }
     if !Balance::of(&status.topology).balanced {
         println!("Replicas are moving; `kindred ctl status` shows the progress.");
     }
     Ok(())
-}
-
-/// The keys of the features that some node lacks.
-fn disabled_features(status: &GetClusterStatusReply) -> Vec<&'static str> {
-    let is_upgraded =
-        status.cluster_version == ClusterVersion::INITIAL.0 || status.settings.contains_key(UPGRADED_FROM);
-    let nodes: Vec<_> = status.nodes.iter().map(|node| Settings(node.settings.clone())).collect();
-    let is_disabled = |feature: &Feature| is_upgraded && !nodes.iter().all(|node| feature.is_enabled_in(node));
-    Feature::ALL.into_iter().filter(is_disabled).map(Feature::key).collect()
 }
 
 fn summary(GetClusterStatusReply { cluster_version, target_version, blockers, .. }: &GetClusterStatusReply) -> String {

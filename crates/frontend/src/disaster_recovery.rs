@@ -7,14 +7,13 @@
 use std::sync::Arc;
 
 use futures::future::try_join_all;
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::disaster_recovery::incarnation::of;
 use kindred_core::disaster_recovery::repair::Repair;
 use kindred_core::id::{AccountId, SessionId, ShardId};
 use kindred_core::limits::{REMINDERS_MAX, SESSIONS_PER_QUERY_MAX};
 use kindred_core::model::{EndReason, Stub};
+use kindred_core::outcome::CommitResult;
 use kindred_core::state_machine::command::{Command, Principal};
-use kindred_core::state_machine::outcome::CommitResult;
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::convert;
 use kindred_wire::convert::bundle::decode_end_reason;
@@ -129,7 +128,7 @@ impl Repairs {
     /// Denies the tokens of an account that the cluster does not know, in case a disaster recovery has lost it.
     pub(crate) async fn require_renewal(&self, account: &AccountId) -> Result<(), Failure> {
         let shards = self.router.shards();
-        if of(shards.registry().version) > 0 && shards.cluster_version() >= ClusterVersion::ACCESS_REVOCATION {
+        if of(shards.registry().version) > 0 {
             // Verifiers follow every shard.
             let shard = self.router.account_shard(shards.region(), account)?;
             self.submit_repair(shard, Repair::RequireRenewal(account.clone())).await?;

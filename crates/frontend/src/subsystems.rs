@@ -51,7 +51,7 @@ impl Subsystems {
         let health = Arc::new(ClusterHealth::new(&env, &router, &monitor));
         let metadata = Arc::new(Metadata::new(&router));
         let versions = Arc::new(VersionChecks::new(shards.clone(), &metadata));
-        let accounts = Arc::new(AccountRouter::new(&router, &versions));
+        let accounts = Arc::new(AccountRouter::new(&router));
         let proofs = Arc::new(Proofs::new(&router));
         let suspensions = Arc::new(Suspensions::new(&env, &router, &accounts));
         let activity = Arc::new(ActivityReporter::new(&env, &router));

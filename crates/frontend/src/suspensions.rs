@@ -11,15 +11,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kindred_core::account::permissions::suspend_command;
 use kindred_core::account::suspension::Suspension;
 use kindred_core::env::Env;
 use kindred_core::id::{AccountId, RegionIndex, SessionId, ShardId};
 use kindred_core::limits::SUSPENSION_NOTICE_TTL_MS;
 use kindred_core::model::{Account, Rejection};
 use kindred_core::mutant;
-use kindred_core::state_machine::command::Command;
-use kindred_core::state_machine::outcome::{CommitResult, Outcome};
+use kindred_core::outcome::{CommitResult, Outcome};
+use kindred_core::state_machine::command::{Command, suspend_command};
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::convert::raw;
 use kindred_wire::pb::session::v1 as pb;

@@ -164,10 +164,8 @@ pub fn command(program: &Path, namespace: Option<&str>) -> Command {
             command
         }
     };
-    // The generated configuration has no `[upgrade]` section, which an upgraded data directory may need.
-    let is_opt_in = |name: &str| {
-        name.starts_with("KINDRED_UPGRADE__") || ["KINDRED_EVENTS__LOCKS", "KINDRED_ACCOUNTS__JOIN"].contains(&name)
-    };
+    // The generated configuration leaves these to the user.
+    let is_opt_in = |name: &str| ["KINDRED_EVENTS__LOCKS", "KINDRED_ACCOUNTS__JOIN"].contains(&name);
     let is_own = |name: &str| name.starts_with("KINDRED_") && !is_opt_in(name);
     for (name, _) in std::env::vars_os().filter(|(name, _)| is_own(&name.to_string_lossy())) {
         command.env_remove(name);

@@ -29,7 +29,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
-use kindred_core::cluster::features::Features;
 use kindred_core::cluster::settings::{self, Settings};
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::cluster::version::Build;
@@ -117,8 +116,6 @@ pub struct Options {
     pub events: EventOptions,
     /// Writes to the backup location. With `None` the node archives nothing.
     pub archive: Option<Arc<dyn ArchiveStore>>,
-    /// What this node may do in a cluster that began at cluster version 1.
-    pub features: Features,
     /// The binary, as reported to peers and operators.
     pub build: Build,
     /// The cluster id to present to devices instead of the one generated at bootstrap.
@@ -251,8 +248,7 @@ impl Node {
         let RaftOptions { heartbeat_ms, election_min_ms, election_max_ms, snapshot_every_entries } = options.raft;
         let replicas = Replicas::start(kindred_replica::Options {
             settings: shared_settings(&options.map, options.cluster_id, &options.tokens, options.raft)
-                .with("accounts.join", options.join.name())
-                .with_features(&options.features),
+                .with("accounts.join", options.join.name()),
             build: options.build,
             public_id: options.cluster_id,
             critical: options.critical.clone(),

@@ -3,7 +3,7 @@
 use std::io;
 
 use kindred_core::cluster::version::ClusterVersion;
-use kindred_core::state_machine::state::ReadError;
+use kindred_core::state::ReadError;
 use kindred_store::{codec, engine};
 use kindred_wire::shards::ShardError;
 
@@ -22,6 +22,22 @@ pub enum Error {
          {supported}. Run the release that the cluster was upgraded to"
     )]
     BinaryTooOld { stored: ClusterVersion, supported: ClusterVersion },
+    /// The data directory needs a migration, and the named nodes still serve the cluster as it is.
+    #[error(
+        "the data directory has cluster version {stored}, and this binary runs only from version {previous}. It \
+         migrates the data once no node serves the old version, but these still do: {running}. Either stop all nodes \
+         and start them with this binary, or first finalize the upgrade to release 0.4.0, which needs no downtime. \
+         The data is unchanged",
+        previous = ClusterVersion::PREVIOUS
+    )]
+    MigrationBlocked { stored: ClusterVersion, running: String },
+    #[error("{0}, so the data directory was not migrated")]
+    MigrationRefused(String),
+    #[error(
+        "node {0} has not reached cluster version {previous}; if this lasts, upgrade its cluster before you add a node",
+        previous = ClusterVersion::PREVIOUS
+    )]
+    ClusterTooOld(String),
     /// A setting that cannot change differs from the data directory. The text names the key.
     #[error("{0}; this setting cannot change, so correct the configuration")]
     SettingChanged(String),
@@ -72,7 +88,12 @@ impl Error {
     pub fn is_mismatch(&self) -> bool {
         matches!(
             self,
-            Self::BinaryTooOld { .. } | Self::SettingChanged(_) | Self::ForeignDataDir { .. } | Self::RestoreUnfinished
+            Self::BinaryTooOld { .. }
+                | Self::SettingChanged(_)
+                | Self::ForeignDataDir { .. }
+                | Self::RestoreUnfinished
+                | Self::MigrationBlocked { .. }
+                | Self::MigrationRefused(_)
         )
     }
 

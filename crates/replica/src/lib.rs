@@ -23,7 +23,7 @@
 //! | `lifecycle`, `disaster_recovery` | Bootstrap; opening, rebuilding and deleting replicas; repairing a lost quorum |
 //! | `leader`, `archive` | A leader's timers, outbox and migrations; uploading and reading the archived log |
 //! | `cluster` | Registration, membership changes, the balancer, splits, region keys and shared settings |
-//! | `routing` | Finding the replica that answers a command or a read, on any node |
+//! | `routing`, `legacy` | Finding the replica that answers a command or a read; migrating older data |
 //! | `host` | The running replicas, the node's copy of the registry, early elections |
 //! | `replica` | [`Replica`]: submissions, reads and leadership of one shard |
 //! | `raft` | Elections, batching, the log, applying entries and snapshots |
@@ -55,6 +55,7 @@ mod golden;
 mod host;
 mod identity;
 mod leader;
+pub mod legacy;
 mod lifecycle;
 pub mod metrics;
 #[cfg(kindred_mutants)]

@@ -178,7 +178,13 @@ fn check_store(file: &Path, config: &Config, keks: &KekFile) -> anyhow::Result<V
         .map_err(|error| start_error(error.into(), config))?;
     let vault = Arc::new(kindred_node::vault::KekVault { keks: keks.keks(), env: kindred_client::env::real() });
     let differences = kindred_replica::stored_differences(&*engine, &settings, &map, vault)?;
-    Ok(differences.into_iter().map(|difference| format!("{difference}; the node would stay unready")).collect())
+    let migration = kindred_replica::legacy::version_to_migrate(&*engine)?.map(|version| {
+        format!(
+            "the data directory has cluster version {version}, so the node would migrate it, which cannot be undone \
+             and needs all nodes stopped; see docs/how-to/upgrade.md"
+        )
+    });
+    Ok(differences.into_iter().map(|it| format!("{it}; the node would stay unready")).chain(migration).collect())
 }
 
 fn start_error(error: kindred_node::Error, config: &Config) -> anyhow::Error {
@@ -429,7 +435,6 @@ fn node_options(
         },
         archive: (!setup.is_drill)
             .then(|| Arc::new(LocationStore::new(S3Settings::from_env(setup.has_instance_credentials))) as _),
-        features: config.features(),
         map: shard_map(config),
         keks: keks.keks(),
         listen_gateway: config.listen.gateway.clone(),

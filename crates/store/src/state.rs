@@ -5,11 +5,12 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use kindred_core::account::event_log::{EventBatch, HeldEvent};
+use kindred_core::account::lifetime::WALL_TIMERS_FROM_MS;
 use kindred_core::account::suspension::Suspension;
 use kindred_core::id::{AccountId, Digest, PublicKey, SessionId, ShardId, TicketId};
 use kindred_core::model::{Account, Deletion, RevocationBatch, Stub, TicketOutcome, Tombstone};
-use kindred_core::state_machine::outcome::OutboxItem;
-use kindred_core::state_machine::state::{Change, Key, ReadError, Record, Timer, View, WALL_TIMERS_FROM_MS, key_hash};
+use kindred_core::outcome::OutboxItem;
+use kindred_core::state::{Change, Key, ReadError, Record, Timer, View, key_hash};
 
 use crate::codec::{self, Malformed};
 use crate::engine::{self, Batch, Column, Read, Write};

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use kindred_core::cluster::features::Feature;
 use kindred_core::cluster::instance::Instance;
 use kindred_core::cluster::membership::{Member, ShardStatus};
 use kindred_core::cluster::registry::Registry;
@@ -14,8 +13,8 @@ use kindred_core::cluster::version::{Build, ClusterVersion};
 use kindred_core::crypto::signatures::SignedMessage;
 use kindred_core::crypto::ticket_keys::TicketKeys;
 use kindred_core::id::{AccountId, ClusterId, RegionIndex, ShardId};
+use kindred_core::outcome::{Aggregate, CommitResult};
 use kindred_core::state_machine::command::{Command, Submission};
-use kindred_core::state_machine::outcome::{Aggregate, CommitResult};
 use kindred_core::state_machine::query::{Answer, Query};
 
 use crate::pb::admin::v1::{
@@ -44,9 +43,9 @@ pub enum ShardError {
 }
 
 /// Whether a leader may hold the command briefly, so that it shares a log entry. Admission control must not take that
-/// wait for overload, which frontends before cluster version 3 would.
-pub fn may_linger(command: &Command, version: ClusterVersion) -> bool {
-    matches!(command, Command::Open { .. } | Command::Scan { .. }) && version >= ClusterVersion::DEFERRED_SETTLEMENT
+/// wait for overload.
+pub fn may_linger(command: &Command) -> bool {
+    matches!(command, Command::Open { .. } | Command::Scan { .. })
 }
 
 /// The messages of a backup. An error is the last item.
@@ -166,8 +165,6 @@ pub trait ClusterView: Send + Sync + 'static {
     fn instance(&self) -> Instance;
     /// The cluster version that this node has reached, which decides the commands that it may submit.
     fn cluster_version(&self) -> ClusterVersion;
-    /// Whether this node has the feature. One that needs a cluster version must also wait for that.
-    fn has_feature(&self, feature: Feature) -> bool;
     /// This node's copy of the registry, which may be out of date. Cheap to call.
     fn registry(&self) -> Arc<Registry>;
     /// How long a change takes to reach [`Self::registry`] on a healthy node.
@@ -196,7 +193,7 @@ pub trait PeerExchange: Send + Sync + 'static {
     fn set_observer(&self, observer: Arc<dyn HealthObserver>);
     /// The other nodes that are not decommissioned, and whether [`Self::peer_health`] can reach each one now.
     fn health_peers(&self) -> BTreeMap<String, bool>;
-    /// Sends `request` to another node's observer. `None` if that node is too old or does not answer within a second.
+    /// Sends `request` to another node's observer. `None` if that node does not answer within a second.
     fn peer_health(&self, peer: String, request: HealthRequest) -> BoxFuture<'_, Option<HealthReply>>;
 }
 

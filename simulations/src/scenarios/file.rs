@@ -5,7 +5,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use kindred_core::cluster::version::ClusterVersion;
 use serde::Deserialize;
 use toml::Table;
 
@@ -63,16 +62,12 @@ struct RawWorld {
     replace_after: String,
     /// Size above which a shard is split, or `off`.
     split_above: String,
-    /// `upgrade.automatic_placement`.
-    automatic_placement: bool,
     /// `accounts.reuse_deleted_ids`.
     reuse_deleted_ids: bool,
     /// `accounts.join`.
     join: String,
     /// `events.retention`.
     event_retention: String,
-    /// The highest cluster version that a node supports before its upgrade.
-    upgrades_from: u32,
     /// How long after the start of the run the cluster may be bootstrapped.
     founds_for: String,
     regions: Choice,
@@ -95,11 +90,9 @@ impl Default for RawWorld {
             founders: Choice::One(0),
             replace_after: "10m".into(),
             split_above: "off".into(),
-            automatic_placement: true,
             reuse_deleted_ids: false,
             join: "off".into(),
             event_retention: "3d".into(),
-            upgrades_from: ClusterVersion::INITIAL.0,
             founds_for: "1d".into(),
             regions: Choice::One(3),
             new_region_node: false,
@@ -235,13 +228,6 @@ impl Scenario {
         // turmoil cannot resolve a host's name before the host has started.
         let is_supported = founders.is_within(0..=0) || *networks == [Network::Messages];
         anyhow::ensure!(is_supported, "world.founders requires networks = [\"messages\"]");
-        let released = ClusterVersion::INITIAL.0..ClusterVersion::LATEST.0;
-        anyhow::ensure!(
-            released.contains(&scenario.world.upgrades_from),
-            "world.upgrades_from must be between {} and {}",
-            released.start,
-            released.end - 1
-        );
         anyhow::ensure!(scenario.run.swarm || !scenario.run.sparse, "run.sparse requires swarm = true");
         let mut drills = scenario.run.drill.iter().chain(&scenario.run.drills);
         anyhow::ensure!(
@@ -285,16 +271,12 @@ impl Scenario {
         }
         setup.bootstrap_nodes = Some(founders).filter(|founders| *founders > 0);
         setup.replace_after = Duration::from_millis(parse_ms(&self.world.replace_after)?);
-        if !self.world.automatic_placement {
-            setup.features.remove(&kindred_core::cluster::features::Feature::AutomaticPlacement);
-        }
         setup.split_above = kindred_process::size::parse_or_off(&self.world.split_above).map_err(anyhow::Error::msg)?;
         setup.bootstrap_window = Duration::from_millis(parse_ms(&self.world.founds_for)?);
         setup.event_retention = Duration::from_millis(parse_ms(&self.world.event_retention)?);
         setup.has_new_region_node = self.world.new_region_node;
         setup.reuses_deleted_ids = self.world.reuse_deleted_ids;
         setup.join = self.world.join.parse().map_err(anyhow::Error::msg)?;
-        setup.old_release = ClusterVersion(self.world.upgrades_from);
         setup.admission = self.admission.config(seed);
         Ok(setup)
     }

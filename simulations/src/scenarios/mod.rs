@@ -14,11 +14,9 @@
 //! shards_per_region = 2
 //! replace_after = "15s"          # placement.replace_after
 //! split_above = "16KiB"          # cluster.split_above; off by default
-//! automatic_placement = false    # upgrade.automatic_placement; true by default
 //! reuse_deleted_ids = true       # accounts.reuse_deleted_ids
 //! join = "allowed"               # accounts.join; unless it is off, adds accounts whose devices join and expire
 //! event_retention = "3s"         # events.retention
-//! upgrades_from = 2              # the cluster version of nodes before `upgrade`; 1 by default
 //! founds_for = "10s"             # bootstrap window
 //! snapshot_every_entries = 120
 //! networks = ["messages"]
@@ -237,7 +235,6 @@
 //! | `member_deleted` | A node deleted an undamaged replica that was in its shard's committed membership (I37) |
 //! | `node_not_serving` | After healing, a node gave no verdict on a validation for 10 s (I38) |
 //! | `renewal_interval` | After healing, a node's tokens did not follow the renewal interval for 10 s (I62) |
-//! | `assigned_too_early` | A shard has an assignment before the upgrade is finalized and placement is enabled |
 //! | `too_many_moves` | A shard began to copy while four others did, and no fault was active (I41) |
 //! | `misplaced` | 60 s after healing, replicas or leaders are not where the policies and an even spread put them |
 //! | `assignment_breaks_rule` | An assignment changed in a way that docs/design/sharding.md rules out |

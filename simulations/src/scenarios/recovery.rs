@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kindred_core::id::ShardId;
-use kindred_core::state_machine::state::Key;
+use kindred_core::state::Key;
 use kindred_replica::disaster_recovery::{inspect, recover};
 use kindred_replica::state::decode_voters;
 use kindred_store::engine::{Column, Read as _};

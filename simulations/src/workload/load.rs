@@ -24,7 +24,7 @@ use super::clients::account::{PendingChange, SimAccount};
 use super::clients::mix::Action;
 use super::injectors::topology_events;
 use super::operations::{joins, long_histories, succession};
-use super::run_state::{Phase, Rollout};
+use super::run_state::Phase;
 use super::spec::WorkloadSpec;
 use super::{drills, extra_load, handoffs, script};
 
@@ -32,8 +32,6 @@ use super::{drills, extra_load, handoffs, script};
 const RECENT_SESSIONS: usize = 40;
 /// Share of approvals that are not retried, so that the cluster must finish an interrupted link by itself.
 const GIVE_UP_RATIO: f64 = 0.3;
-/// Share of operations before which a P-256 device tries to pair, while the cluster version rules that out.
-const GATED_KEY_RATIO: f64 = 0.03;
 
 /// Runs the load, the script and the topology events until the fault phase ends, and the drill to its end.
 pub async fn run(clients: &Arc<Clients>, spec: &Rc<WorkloadSpec>) {
@@ -81,9 +79,6 @@ async fn run_primary(sim_account: &SimAccount, spec: &WorkloadSpec, task: u32, m
         let factor = sim_account.rate_multiplier().max(1);
         sleep(Duration::from_millis(think_time / factor)).await;
         let first_node = rng.random_range(0..sim_account.clients.node_count());
-        if sim_account.clients.run_state.rollout() == Rollout::Mixed && rng.random_bool(GATED_KEY_RATIO) {
-            sim_account.open_with_gated_key(first_node).await;
-        }
         if sim_account.resolve_pending(&actor, Route::write(first_node)).await
             && let Some(action) = spec.mix.choose(&mut rng)
         {

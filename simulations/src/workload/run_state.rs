@@ -37,14 +37,12 @@ pub enum Phase {
     Done,
 }
 
-/// Whether the cluster accepts the requests that need the current cluster version.
+/// Whether the nodes follow the rules of the current cluster version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rollout {
-    /// A member runs the first release, so they must be refused.
+    /// A member runs the last release, so none does.
     Mixed,
-    /// A member supports only cluster version 2, so those that need version 3 must be refused.
-    BeforeEvents,
-    /// Some nodes may accept them and others not yet.
+    /// Some nodes may do so and others not yet.
     Pending,
     /// Every member has recorded the current version.
     Finalized,

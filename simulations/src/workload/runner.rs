@@ -7,7 +7,6 @@ use kindred_check::checkers::handoff::outages::{QUORUM_LOST, QUORUM_POSSIBLE};
 use kindred_check::checkers::pairing::settlement::SETTLED_WITHIN_US;
 use kindred_check::checkers::session_set::staleness::AGES_ARE_BOUNDS;
 use kindred_check::{Note, TicketState};
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::ShardId;
 
 use super::backup_location::BackupLocation;
@@ -166,11 +165,12 @@ impl Runner<'_> {
     }
 
     fn rollout(&self) -> Rollout {
-        match self.world.held_at_version() {
-            Some(ClusterVersion::INITIAL) => Rollout::Mixed,
-            Some(version) if version < ClusterVersion::EVENTS => Rollout::BeforeEvents,
-            None if self.world.is_at_latest_version() => Rollout::Finalized,
-            Some(_) | None => Rollout::Pending,
+        if self.world.is_held_at_previous_version() {
+            Rollout::Mixed
+        } else if self.world.is_at_latest_version() {
+            Rollout::Finalized
+        } else {
+            Rollout::Pending
         }
     }
 

@@ -32,7 +32,7 @@ impl SimNode {
 
     /// Runs in place of the node, as in `kindred serve`.
     pub(super) async fn ask_to_rebuild(&self, setup: &Setup) {
-        let request = RebuildRequest { net: self.net.clone(), name: self.name.clone(), build: self.build(setup) };
+        let request = RebuildRequest { net: self.net.clone(), name: self.name.clone(), build: self.build() };
         let ask = async |peer| request.ask(&setup.name(peer), &setup.address(peer)).await;
         loop {
             tokio::time::sleep(RETRY_INTERVAL).await;

@@ -4,7 +4,7 @@ use kindred_check::{Note, StoredTicket, TicketState};
 use kindred_core::crypto::canonical::sha256;
 use kindred_core::id::{Digest, ShardId};
 use kindred_core::model::{Ticket, TicketState as State};
-use kindred_core::state_machine::state::{Key, Record};
+use kindred_core::state::{Key, Record};
 use kindred_store::codec::decode_record;
 use kindred_store::engine::{Column, Pair, Read};
 use kindred_store::keys::{self, MetaKey};

@@ -178,11 +178,10 @@ impl SimNode {
         self.up.load(Ordering::Relaxed) && !self.is_damaged()
     }
 
-    pub(super) fn build(&self, setup: &Setup) -> Build {
-        match setup.old_release {
-            _ if !self.is_old_release.load(Ordering::Relaxed) => Build::current(""),
-            ClusterVersion::INITIAL => Build::first_release(),
-            supports => Build { version: format!("0.{supports}.0"), supports, ..Build::current("") },
+    pub(super) fn build(&self) -> Build {
+        match self.is_old_release.load(Ordering::Relaxed) {
+            true => Build { version: "old".into(), supports: ClusterVersion::PREVIOUS, ..Build::current("") },
+            false => Build::current(""),
         }
     }
 
@@ -294,7 +293,6 @@ impl SimNode {
             probation: std::time::Duration::ZERO,
             replace_after: setup.replace_after,
             split_above: setup.split_above,
-            features: setup.features.clone(),
             snapshot_rate: setup.snapshot_rate,
             account_recovery_wait: Some(ACCOUNT_RECOVERY_WAIT),
             reuses_deleted_ids: setup.reuses_deleted_ids,
@@ -316,7 +314,7 @@ impl SimNode {
             plaintext: Some(kindred_node::Plaintext { gateway: setup.client_role }),
             operations: None,
             tokens: kindred_node::TokenOptions::default(),
-            build: self.build(setup),
+            build: self.build(),
             cluster_id: None,
             direct_address: None,
             peer_cache: kindred_node::PeerCache::default(),

@@ -3,9 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kindred_core::cluster::features::{Feature, Features};
 use kindred_core::cluster::shard_map::ShardMap;
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_node::vault::Keks;
 use kindred_node::{EventOptions, JoinMode, RaftOptions};
 use kindred_wire::caller::Role;
@@ -129,10 +127,6 @@ pub struct Setup {
     pub replace_after: Duration,
     /// A shard with more bytes is split. `None` turns that off.
     pub split_above: Option<u64>,
-    /// What every node enables for a cluster that is upgraded from the first release.
-    pub features: Features,
-    /// The highest cluster version that a node supports before its upgrade.
-    pub old_release: ClusterVersion,
     pub reuses_deleted_ids: bool,
     pub join: JoinMode,
     pub event_retention: Duration,
@@ -164,8 +158,6 @@ impl Setup {
             bootstrap_window: Duration::from_secs(24 * 3_600),
             replace_after: Duration::from_secs(600),
             split_above: None,
-            features: Feature::ALL.into(),
-            old_release: ClusterVersion::INITIAL,
             reuses_deleted_ids: false,
             join: JoinMode::Off,
             event_retention: EventOptions::default().retention,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kindred_core::id::ShardId;
 use kindred_core::limits::RESULT_TTL_MS;
-use kindred_core::state_machine::state::{Key, Timer};
+use kindred_core::state::{Key, Timer};
 use kindred_store::engine::{Column, Durability, Engine as _, Read as _, Write};
 use kindred_store::keys;
 use kindred_store::simulated::SimEngine;

@@ -1,6 +1,6 @@
 //! Rolling upgrades and rollbacks, and an operator who tries to finalize the upgrade.
 //!
-//! A node on an old release runs today's code, but reports that release and supports only its cluster version.
+//! A node on the old release runs today's code, but supports only the previous cluster version.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -32,7 +32,7 @@ impl World {
 
     /// Restarts a node on the old release or on the current one.
     pub(super) fn change_release(&mut self, node: usize, is_rollback: bool, down_ms: u64) -> Result<(), SimError> {
-        let is_finalized = self.upgrade.may_be_finalized || self.highest_version().0 > self.setup.old_release;
+        let is_finalized = self.upgrade.may_be_finalized || self.highest_version().0 > ClusterVersion::PREVIOUS;
         if self.runs_old_release(node) == is_rollback || (is_rollback && (is_finalized || !self.is_ready(node))) {
             return Err("the node cannot change to this release".into());
         }
@@ -63,10 +63,10 @@ impl World {
         Ok(())
     }
 
-    /// The cluster version of the old release, if a member that runs it keeps the cluster there.
-    pub fn held_at_version(&self) -> Option<ClusterVersion> {
+    /// Whether a member that runs the old release keeps the cluster at its version.
+    pub fn is_held_at_previous_version(&self) -> bool {
         let has_old = self.members.iter().any(|member| self.runs_old_release(*member));
-        Some(self.setup.old_release).filter(|old| has_old && self.highest_version().0 <= *old)
+        has_old && self.highest_version().0 <= ClusterVersion::PREVIOUS
     }
 
     fn note_possible_finalization(&mut self) {

@@ -351,10 +351,9 @@ fn applied_index(world: &World, node: usize) -> u64 {
 }
 
 /// Appends per 100 entries and follower, while commands always wait for the next entry.
-fn appends_per_100_entries(network: Network, has_first_release: bool) -> u64 {
+fn appends_per_100_entries(network: Network) -> u64 {
     counting("KIND_APPEND", |appends| {
         let mut world = World::new(Setup::new(6, network)).unwrap();
-        world.set_old_release(2, has_first_release).unwrap();
         world.start_all().unwrap();
         settle(&mut world);
         write_continuously(&mut world, 8);
@@ -369,15 +368,15 @@ fn appends_per_100_entries(network: Network, has_first_release: bool) -> u64 {
 }
 
 #[test]
-fn commit_index_travels_with_the_next_entry_from_cluster_version_2() {
-    let [version_1, version_2] = [true, false].map(|is_old| appends_per_100_entries(Network::Messages, is_old));
-    assert!(version_1 >= 190 && (50..=110).contains(&version_2), "{version_1} and {version_2} appends");
+fn commit_index_travels_with_the_next_entry() {
+    let appends = appends_per_100_entries(Network::Messages);
+    assert!((50..=110).contains(&appends), "{appends} appends");
 }
 
 /// On this network, several round trips fit in one slot. One follower needs an append for each entry.
 #[test]
 fn standby_gets_several_entries_per_append() {
-    let appends = appends_per_100_entries(Network::Tonic, false);
+    let appends = appends_per_100_entries(Network::Tonic);
     assert!((50..95).contains(&appends), "{appends} appends");
 }
 

@@ -174,13 +174,6 @@ fn webhooks_announce_a_fault_and_its_end() {
 }
 
 #[test]
-fn a_fault_is_announced_once_an_unfinished_upgrade_is_finalized() {
-    let summary = assert_passes("fault-webhooks", 7001, &["--only-faults", "upgrade"]);
-    assert_reaches(&summary, &["fault_announced"]);
-    assert!(summary["faults"]["finalize_upgrade"].as_u64() > Some(0), "{summary:#}");
-}
-
-#[test]
 fn removed_machines_stay_refused() {
     assert_reaches(&assert_passes("trust", 1, &[]), &["machine_replaced"]);
 }

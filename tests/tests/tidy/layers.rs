@@ -5,15 +5,16 @@ use std::path::Path;
 
 use crate::{assert_no_problems, files, root, without_comment};
 
+const CORE: &str = "crates/core/src";
 const REPLICA: &str = "crates/replica/src";
 const FRONTEND: &str = "crates/frontend/src";
 
-/// The crate root, and the modules that a normal build does not contain.
-const OUTSIDE_LAYERS: [&str; 4] = ["lib", "fuzz", "golden", "mutants"];
+/// The crate root, and what a normal build does not contain.
+const OUTSIDE_LAYERS: [&str; 5] = ["lib", "fuzz", "golden", "mutant", "mutants"];
 
 #[test]
 fn modules_import_only_from_lower_layers() {
-    for directory in [REPLICA, FRONTEND] {
+    for directory in [CORE, REPLICA, FRONTEND] {
         let layers = documented_layers(directory);
         let sources = files(directory, "rs");
         let mut found: BTreeSet<_> = sources.iter().map(|(path, _)| module_path(path).swap_remove(0)).collect();

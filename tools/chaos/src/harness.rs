@@ -11,15 +11,14 @@ use anyhow::Context as _;
 use kindred_check::checkers::pairing::held_tickets::IN_MEMORY;
 use kindred_check::{Note, Recorder};
 use kindred_client::Client;
+use kindred_core::cluster::settings::Settings;
 use kindred_core::cluster::shard_map::ShardMap;
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::{AccountId, RegionIndex, ShardId};
 use kindred_launcher::cluster::{Cluster, Layout, Options, Topology};
 use kindred_launcher::failpoints::FailpointClients;
 use kindred_process::output::{Exit, Output, exit, json};
 use kindred_process::{interrupted, server_binary};
 use kindred_recorder::driver::{Connections, Driver, NodeSelector, Timing};
-use kindred_wire::pb::admin::v1::GetClusterStatusReply;
 use serde::Serialize;
 use tokio::time::{Instant, timeout};
 
@@ -95,7 +94,18 @@ impl<'a> Run<'a> {
         snapshot_every_entries: Option<u64>,
         timing: Timing,
     ) -> anyhow::Result<(Cluster, FailpointClients, Harness)> {
-        let env = kindred_client::env::real();
+        let cluster = self.start_cluster(layout, shards_per_region, topology, snapshot_every_entries).await?;
+        let (failpoints, harness) = self.connect(&cluster, layout, shards_per_region, timing).await?;
+        Ok((cluster, failpoints, harness))
+    }
+
+    pub(crate) async fn start_cluster(
+        &self,
+        layout: Layout,
+        shards_per_region: u32,
+        topology: Topology,
+        snapshot_every_entries: Option<u64>,
+    ) -> anyhow::Result<Cluster> {
         let options = Options {
             binary: self.binary.clone().map_or_else(server_binary, Ok)?,
             data: Some(self.root.clone()),
@@ -111,7 +121,17 @@ impl<'a> Run<'a> {
             backend: None,
             admission: kindred_config::Admission::default(),
         };
-        let cluster = Cluster::start_with_layout(options, layout, &env).await?;
+        Cluster::start_with_layout(options, layout, &kindred_client::env::real()).await
+    }
+
+    pub(crate) async fn connect(
+        &self,
+        cluster: &Cluster,
+        layout: Layout,
+        shards_per_region: u32,
+        timing: Timing,
+    ) -> anyhow::Result<(FailpointClients, Harness)> {
+        let env = kindred_client::env::real();
         let failpoints =
             FailpointClients::new(&cluster.net, cluster.nodes.iter().map(|node| (&*node.name, &*node.gateway)))?;
         let connect = |addresses: &[String]| Client::connect(cluster.net.clone(), addresses);
@@ -119,9 +139,7 @@ impl<'a> Run<'a> {
         let any_node = connect(&addresses)?;
         let nodes = addresses.chunks(1).map(connect).collect::<Result<_, _>>()?;
         let (id, _) = any_node.cluster().await.context("request the cluster id")?;
-        // A cluster that was created before that version logs every ticket, and may lack this method.
-        let holds_tickets = |status: GetClusterStatusReply| status.cluster_version >= ClusterVersion::HELD_TICKETS.0;
-        if self.binary.is_none() || cluster.operator()?.cluster_status().await.is_ok_and(holds_tickets) {
+        if Settings(cluster.operator()?.cluster_status().await?.settings).holds_tickets() {
             self.recorder.note("cluster", Note::Step { name: IN_MEMORY.into(), ms: 0 });
         }
         let regions = layout.regions();
@@ -130,7 +148,7 @@ impl<'a> Run<'a> {
         let states = Arc::new(NodeStates(states.collect()));
         let connections = Connections { cluster: id, regions, nodes, any_node };
         let driver = Driver::new(self.recorder.clone(), env, connections, states.clone(), timing);
-        Ok((cluster, failpoints, Harness { driver, map, states, is_over: false.into() }))
+        Ok((failpoints, Harness { driver, map, states, is_over: false.into() }))
     }
 
     /// The history's path, if the file outlives the run.

@@ -35,9 +35,8 @@ pub(super) struct AccountCalls<'a> {
 type Ended = Result<Vec<session::Tombstone>, Failure>;
 
 impl AccountCalls<'_> {
-    /// An older node would take the mark for a part of the reason. Refusing the call instead would keep a session live.
     pub(super) fn with_reason_shown(mut self, is_shown: Option<bool>) -> Self {
-        if is_shown == Some(true) && self.cluster.shards.cluster_version() >= ClusterVersion::ACCOUNT_NAMES {
+        if is_shown == Some(true) {
             self.actor = self.actor.showing_reason();
         }
         self
@@ -75,7 +74,7 @@ impl AccountCalls<'_> {
             (Change::SignOutAll { .. } | Change::Delete, Err(failure)) => failure.reason == Reason::AccountNotFound,
             _ => false,
         };
-        if !is_needed || self.cluster.shards.cluster_version() < ClusterVersion::ACCESS_REVOCATION {
+        if !is_needed {
             return result;
         }
         let partial = "earlier logins may still work; repeat the call, which is safe";
@@ -155,13 +154,7 @@ impl AccountCalls<'_> {
         let Some(keep) = primary(&listed) else {
             // UnlinkOthers needs a session to keep.
             self.cluster.check_no_incident(&listed.home_region)?;
-            if self.cluster.shards.cluster_version() >= ClusterVersion::ACCESS_REVOCATION {
-                return Ok(self.revoke_access(true).await?.tombstones);
-            }
-            let unlinks = listed.sessions.into_iter().map(|record| self.unlink(record.session, false));
-            let ended = futures::future::try_join_all(unlinks).await;
-            let partial = "some sessions may not have ended; repeat the call, which is safe";
-            return Ok(ended.map_err(|_| Failure::new(Reason::OutcomeUnknown).with(WHY, partial))?.concat());
+            return Ok(self.revoke_access(true).await?.tombstones);
         };
         let (account, request_id) = self.ids();
         let request = session::UnlinkOthersRequest { account, request_id, keep, ..Default::default() };

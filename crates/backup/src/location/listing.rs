@@ -219,11 +219,6 @@ impl Location {
 
     /// Durably records that a restore onto several nodes has begun, or with `node`, that this one has finished.
     pub fn record_plan(&self, plan: RestorePlan, node: Option<usize>) -> Result<(), Error> {
-        // Release 0.2.0 does not know plans, and would reuse the incarnation. This follows the plan's first marker, so
-        // that no other node takes it for another restore's.
-        if node.is_some() {
-            self.write_marker(Marker::Reserved { cluster: plan.backup.cluster, incarnation: plan.incarnation })?;
-        }
         self.write_marker(Marker::Planned { plan, node })
     }
 

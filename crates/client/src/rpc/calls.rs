@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use kindred_core::code::MatchNumber;
 use kindred_core::crypto::canonical::sha256;
-use kindred_core::crypto::request_hash;
 use kindred_core::id::{AccountId, ClusterId, PublicKey, RequestId, SessionId, Signature, TicketId};
 use kindred_core::limits::QR_TICKET_TTL_MS;
 use kindred_core::model::{Approval, ApprovalKind, Device as DeviceInfo, Method, Receipt, Requester};
+use kindred_core::request_hash;
 use kindred_wire::convert::{self, Invalid, raw};
 use kindred_wire::pb::account::v1::account_client::AccountClient;
 use kindred_wire::pb::pairing::v1::pairing_client::PairingClient;

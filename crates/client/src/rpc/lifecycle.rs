@@ -1,8 +1,8 @@
 //! Leaving a phone, and moving to a new one.
 
 use kindred_core::account::account_recovery::{METHOD_APPROVE, cancel_hash};
-use kindred_core::crypto::request_hash::{self, METHOD_SIGN_OUT_PRIMARY};
 use kindred_core::id::{AccountRecoveryId, RequestId};
+use kindred_core::request_hash::{self, METHOD_SIGN_OUT_PRIMARY};
 use kindred_wire::convert::raw;
 use kindred_wire::pb::account::v1 as pb;
 use kindred_wire::pb::account::v1::lifecycle_client::LifecycleClient;

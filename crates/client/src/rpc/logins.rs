@@ -1,9 +1,9 @@
 //! What a login adds to an account: a further device, and the owner's name.
 
 use kindred_core::account::name;
-use kindred_core::crypto::request_hash::{self, METHOD_JOIN};
 use kindred_core::id::{AccountId, RequestId};
 use kindred_core::model::Device as DeviceInfo;
+use kindred_core::request_hash::{self, METHOD_JOIN};
 use kindred_wire::convert::{self, raw};
 use kindred_wire::pb::account::v1 as pb;
 use kindred_wire::pb::account::v1::logins_client::LoginsClient;

@@ -1,8 +1,8 @@
 //! Account management calls that a device signs.
 
-use kindred_core::crypto::request_hash::{self, METHOD_REPLACE_PRIMARY};
 use kindred_core::id::{RequestId, SessionId};
 use kindred_core::model::Device as DeviceInfo;
+use kindred_core::request_hash::{self, METHOD_REPLACE_PRIMARY};
 use kindred_wire::convert::{self, raw};
 use kindred_wire::pb::account::v1::account_client::AccountClient;
 use kindred_wire::pb::session::v1::session_client::SessionClient;

@@ -1,9 +1,9 @@
 //! Operator calls on one account. They are authenticated by the client certificate and not by a device signature.
 
 use bytes::Bytes;
-use kindred_core::crypto::request_hash::{self, METHOD_REPLACE_PRIMARY};
 use kindred_core::id::{AccountId, AccountRecoveryId, RequestId, SessionId};
 use kindred_core::model::Device as DeviceInfo;
+use kindred_core::request_hash::{self, METHOD_REPLACE_PRIMARY};
 use kindred_wire::caller::{SHOWN_SUFFIX, is_reason_code};
 use kindred_wire::convert::{self, raw};
 use kindred_wire::pb::account::v1::account_client::AccountClient;

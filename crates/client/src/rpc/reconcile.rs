@@ -1,8 +1,8 @@
 //! `Reconcile` calls, which compare a client's view with the session set.
 
-use kindred_core::crypto::request_hash;
 use kindred_core::id::{AccountId, RequestId};
 use kindred_core::reconcile::ClientView;
+use kindred_core::request_hash;
 use kindred_wire::convert::raw;
 use kindred_wire::convert::reconcile::client_view;
 use kindred_wire::pb::session::v1 as pb;

@@ -17,8 +17,8 @@
 //! **Invariant:** a removed device gets no session with the login that it holds, unless the owner could have stopped it
 //! (I50).
 
-use crate::id::{AccountId, SessionId};
-use crate::model::{Account, EndReason, Role, Tombstone};
+use crate::id::AccountId;
+use crate::model::{Account, EndReason, Role, TokenFloor, Tombstone};
 use crate::mutant;
 
 /// What a registration knows about the owner's login. It is the default before cluster version 4.
@@ -81,24 +81,6 @@ impl Account {
         mutant!(let age_ms = if crate::mutants::old_login_rejoins() { 0 } else { age_ms });
         Login::new(age_ms, self.signed_out_wall_ms).is_revoked(wall_ms)
     }
-}
-
-/// Tells verifiers that the session's tokens from before `key_generation` are bound to a key that it has replaced.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct KeyFloor {
-    pub session: SessionId,
-    pub key_generation: u64,
-}
-
-/// Tells verifiers that the account's tokens from before `auth_epoch` must be renewed. The renewal then decides whether
-/// a device keeps its access, so a floor ends no session and never has to be lifted.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct TokenFloor {
-    pub account: AccountId,
-    pub auth_epoch: u64,
-    /// The cause is a lock. Otherwise it is a sign-out that may concern sessions which a disaster recovery has lost.
-    pub is_lock: bool,
 }
 
 impl TokenFloor {

@@ -16,10 +16,9 @@
 //! objection (I27).
 
 use crate::account::access::Login;
-use crate::crypto::canonical::Canonical;
-use crate::crypto::request_hash::{TAG_ARGUMENTS, with_device};
+use crate::crypto::canonical::{Canonical, TAG_ARGUMENTS, with_device};
 use crate::id::{AccountId, AccountRecoveryId, Digest, PublicKey, SessionId};
-use crate::model::{Account, Device, Role, Session};
+use crate::model::{Account, AccountRecovery, Device, Role, Session};
 use crate::mutant;
 
 /// The method name in a proof for `StartRecovery`.
@@ -30,26 +29,6 @@ pub const METHOD_COMPLETE: &str = "kindred.account.v1.AccountRecovery/CompleteRe
 pub const METHOD_CANCEL: &str = "kindred.account.v1.AccountRecovery/CancelRecovery";
 /// The method name in a proof for `ApproveRecovery`.
 pub const METHOD_APPROVE: &str = "kindred.account.v1.Lifecycle/ApproveRecovery";
-
-/// A request to replace the primary without its key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AccountRecovery {
-    pub id: AccountRecoveryId,
-    /// Key of the new primary.
-    pub device_key: PublicKey,
-    pub device: Device,
-    pub end_companions: bool,
-    /// The leader's wall clock at the start. Informational only.
-    pub started_wall_ms: u64,
-    /// Shard time at which the waiting period ends.
-    pub ready_at_ms: u64,
-    /// Shard time from which it can no longer be completed.
-    pub expires_at_ms: u64,
-    /// A device objected. The record stays, so that the new device can learn why it was refused.
-    pub has_objection: bool,
-    /// The primary that ended the waiting period. `None` before cluster version 5.
-    pub approved_by: Option<SessionId>,
-}
 
 impl AccountRecovery {
     pub fn is_pending(&self, now_ms: u64) -> bool {
@@ -118,7 +97,7 @@ pub enum AccountRecoveryStep {
     Start { device_key: PublicKey, device: Device, end_companions: bool, wait_ms: u64 },
     /// By the new key. `ends` must list [`AccountRecovery::sessions_to_end`] (I2).
     Complete { device_key: PublicKey, ends: Vec<SessionId> },
-    /// An objection, by a live session or, from cluster version 4, an operator.
+    /// An objection, by a live session or an operator.
     Cancel { recovery: AccountRecoveryId },
     /// Ends the waiting period. By the primary or an operator.
     Approve { recovery: AccountRecoveryId },

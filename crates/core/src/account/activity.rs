@@ -1,6 +1,6 @@
 //! Last-seen tracking and idle expiry of sessions.
 //!
-//! Times are on the shard's *idle clock* ([`crate::state_machine::state::Shard::idle_ms`]). It follows shard time but
+//! Times are on the shard's *idle clock* ([`crate::state::Shard::idle_ms`]). It follows shard time but
 //! stops while no session at all is seen, since that indicates an outage rather than idle devices.
 
 use crate::limits::{COMPANION_IDLE_MS, IDLE_WARNINGS_MS, PRIMARY_IDLE_MS};

@@ -12,12 +12,7 @@ use crate::account::set_digest;
 use crate::crypto::canonical::sha256;
 use crate::handoff::Side;
 use crate::id::{AccountId, AccountRecoveryId, Digest, SessionId};
-use crate::limits::EVENT_BATCH_MAX;
 use crate::model::{Account, Actor, Device, EndReason, Requester, Role, Session, SetChange};
-use crate::state_machine::state::{ReadError, Shard, View};
-
-/// Batches fetched by one read of the store.
-const BATCHES_PER_READ: usize = 16;
 
 /// One change to an account, as backends and webhooks receive it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -137,45 +132,6 @@ pub struct EventPage {
     pub last: EventPosition,
     /// Empty only if no later batch is retained.
     pub batches: Vec<EventBatch>,
-}
-
-/// Reads whole batches until they hold [`EVENT_BATCH_MAX`] events.
-pub(crate) fn page(view: &dyn View, shard: &Shard, from: EventsFrom) -> Result<EventPage, ReadError> {
-    let last = shard.last_events.unwrap_or_default();
-    let mut after = match from {
-        EventsFrom::After(number) => number,
-        EventsFrom::Since(wall_ms) if last.wall_ms < wall_ms => last.number,
-        EventsFrom::Since(wall_ms) => last_before(view, wall_ms, last.number)?,
-    };
-    let mut batches = Vec::new();
-    let mut count = 0;
-    while after < last.number && count < EVENT_BATCH_MAX {
-        let read = view.events(after, BATCHES_PER_READ)?;
-        if read.is_empty() {
-            break;
-        }
-        for batch in read {
-            if count < EVENT_BATCH_MAX {
-                (after, count) = (batch.position.number, count + batch.events.len());
-                batches.push(batch);
-            }
-        }
-    }
-    Ok(EventPage { last, batches })
-}
-
-/// Bisects for the number after which the retained batches are from `wall_ms` or later.
-fn last_before(view: &dyn View, wall_ms: u64, last: u64) -> Result<u64, ReadError> {
-    let mut low = 0;
-    let mut high = last;
-    while low < high {
-        let middle = low + (high - low) / 2;
-        match view.events(middle, 1)?.first() {
-            Some(batch) if batch.position.wall_ms < wall_ms => low = batch.position.number,
-            _ => high = middle,
-        }
-    }
-    Ok(low)
 }
 
 /// How far each webhook endpoint has received the events, by name. It is one record in the metadata shard.

@@ -10,7 +10,6 @@
 use crate::limits::{SESSION_LIFETIME_MS_MAX, SESSION_LIFETIME_MS_MIN};
 use crate::model::Session;
 use crate::mutant;
-use crate::state_machine::state::WALL_TIMERS_FROM_MS;
 
 /// Whether a caller may ask for this lifetime.
 pub fn is_valid(lifetime_ms: u64) -> bool {
@@ -45,3 +44,6 @@ fn end_ms(linked_at_ms: u64, lifetime_ms: u64) -> u64 {
     mutant!(let lifetime_ms = crate::mutants::session_expires_early(lifetime_ms));
     if lifetime_ms == 0 { 0 } else { linked_at_ms.saturating_add(lifetime_ms) }
 }
+
+/// Timers that are due from this time on run on the wall clock. It is in 2004, and no shard gets 34 years old.
+pub const WALL_TIMERS_FROM_MS: u64 = 1 << 40;

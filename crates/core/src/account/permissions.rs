@@ -4,13 +4,8 @@
 //! The table also determines the [`EndReason`] of a sign-out; a caller can never choose it. An expiry has no caller,
 //! and therefore no row.
 
-use crate::account::permissions;
-use crate::account::suspension::SignedUnlink;
-use crate::crypto::canonical::DeviceProof;
-use crate::id::SessionId;
 use crate::model::{Account, EndReason, Rejection, Role, Session};
 use crate::mutant;
-use crate::state_machine::command::Command;
 
 /// Who performs an action, relative to its target. Each kind is a column of the permission table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -116,11 +111,6 @@ impl Action {
         Self::SetName,
         Self::Bookkeeping,
     ];
-
-    /// The action of a command. The Link command is bookkeeping; [`Action::Link`] is checked against its approver.
-    pub fn of(command: &Command) -> Self {
-        command.properties().action
-    }
 }
 
 /// What an action applies to.
@@ -342,19 +332,4 @@ fn actor_kind(actor: Option<&Session>, target: Option<&Session>, now_ms: u64) ->
         Some(actor) if now_ms < actor.quarantine_until_ms => ActorKind::Quarantined,
         Some(_) => ActorKind::Companion,
     }
-}
-
-/// Builds the Suspend command if, in the last known state of `account`, the signer is the primary and may end the
-/// session. The home region later checks the unlink against the current state.
-pub fn suspend_command(account: &Account, session: &SessionId, proof: &DeviceProof, now_ms: u64) -> Option<Command> {
-    let unlink = SignedUnlink::new(proof)?;
-    let live = |id: &SessionId| account.sessions.iter().find(|session| session.id == *id);
-    let actor = live(&unlink.signer)?;
-    let target = live(session)?;
-    // The home region would reject an older epoch too. A newer one may be current.
-    if proof.account.as_ref() != Some(&account.id) || unlink.auth_epoch < account.auth_epoch {
-        return None;
-    }
-    permissions::authorize(account, Action::Suspend, Some(actor), Some(target), now_ms).ok()?;
-    Some(Command::Suspend { account: account.id.clone(), session: *session, key: actor.device_key, unlink })
 }

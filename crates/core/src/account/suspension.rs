@@ -46,7 +46,7 @@ pub struct Suspension {
     pub session: SessionId,
     /// When the suspension began, in the time of the shard that stores it.
     pub since_ms: u64,
-    /// When its [`crate::state_machine::state::Timer::Suspension`] fires next.
+    /// When its [`crate::state::Timer::Suspension`] fires next.
     pub due_ms: u64,
     /// The unlink to forward to the home region; `None` once that region has ended the session.
     pub unlink: Option<SignedUnlink>,

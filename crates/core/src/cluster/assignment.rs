@@ -2,11 +2,10 @@
 //! each shard's leader changes its members to match. A shard without an assignment is on every node.
 
 use crate::cluster::registry::{NodeState, Registry};
-use crate::cluster::version::ClusterVersion;
 use crate::id::{RegionIndex, ShardId};
+use crate::legacy;
 use crate::limits::{LEARNERS_MAX, POLICIES_MAX, VOTERS_DEFAULT, VOTERS_MAX};
 use crate::model::Rejection;
-use crate::mutant;
 
 /// The nodes that should store a shard. Each list is sorted by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -50,26 +49,13 @@ impl Registry {
         home.and_then(|region| self.replica_policies.get(&region).copied()).unwrap_or_default()
     }
 
-    /// Whether the cluster version allows assignments.
-    pub(super) fn allows_assignments(&self) -> bool {
-        mutant! { if crate::mutants::assigned_before_finalize() { return true } }
-        self.cluster_version >= ClusterVersion::PARTIAL_PLACEMENT
-    }
-
     /// Whether a node may lack some shards. If so, a shard gains members only through its assignment.
     pub fn is_partial(&self) -> bool {
         let nodes = || self.nodes.values().filter(|record| record.state != NodeState::Gone).count();
         let is_confined = || self.replica_policies.values().any(|policy| policy.is_confined);
-        let has_spare_nodes = || nodes() > usize::from(VOTERS_DEFAULT) && !self.settings.is_upgraded();
-        self.allows_assignments() && (!self.assignments.is_empty() || has_spare_nodes() || is_confined())
-    }
-
-    /// The registry as a balancer plans with it once its operator has enabled automatic placement. In an upgraded
-    /// cluster, only that balancer's first assignments make the placement partial.
-    #[must_use]
-    pub fn with_automatic_placement(mut self) -> Self {
-        self.settings.0.remove(crate::cluster::settings::UPGRADED_FROM);
-        self
+        let has_spare_nodes = || nodes() > usize::from(VOTERS_DEFAULT) && !legacy::is_upgraded(&self.settings.0);
+        legacy::allows_assignments(self.cluster_version.0)
+            && (!self.assignments.is_empty() || has_spare_nodes() || is_confined())
     }
 
     /// Whether the shard's assignment lists the node, or the shard has none.
@@ -79,7 +65,7 @@ impl Registry {
 
     /// Applies the balancer's changes, unless they were planned for another version of the registry.
     pub(super) fn assign(&mut self, version: u64, changes: &AssignmentChanges) -> Result<(), Rejection> {
-        if version != self.version || !self.allows_assignments() {
+        if version != self.version || !legacy::allows_assignments(self.cluster_version.0) {
             return Err(Rejection::InvalidRequest("command"));
         }
         for (shard, assignment) in changes {

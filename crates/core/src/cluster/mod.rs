@@ -4,7 +4,6 @@
 pub mod archive;
 pub mod assignment;
 pub mod balance;
-pub mod features;
 pub mod instance;
 pub mod membership;
 pub mod new_region;
@@ -13,6 +12,7 @@ pub mod registry;
 pub mod renewal;
 pub mod settings;
 pub mod shard_map;
+pub mod slot_abort;
 pub mod slots;
 pub mod trust;
 pub mod version;

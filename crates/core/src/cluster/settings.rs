@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::cluster::shard_map::ShardMap;
+use crate::legacy;
 use crate::limits::{NODES_MAX, SHARDS_PER_REGION_MAX};
 
 /// The key of the cluster id, which device proofs cover.
@@ -23,10 +24,6 @@ pub const IN_LOG: &str = "log";
 pub const RENEWAL_INTERVAL: &str = "tokens.renewal_interval";
 /// When an operator last changed that interval, in ms since the Unix epoch.
 pub const RENEWAL_INTERVAL_CHANGED: &str = "tokens.renewal_interval_changed_ms";
-/// The [features](crate::cluster::features) that a node's configuration enables. The registry does not record it.
-pub const ENABLED_FEATURES: &str = "[upgrade]";
-/// Recorded when an upgrade from cluster version 1 is finalized. No node configures it.
-pub const UPGRADED_FROM: &str = "cluster.upgraded_from_version";
 /// The regions that were added to the running cluster, which the registry copies from the shard map.
 pub const ADDED_REGIONS: &str = "cluster.added_regions";
 /// Recorded by the restore or recovery of a cluster that has never had a second node.
@@ -100,12 +97,7 @@ impl Settings {
 
     /// The settings that a data directory records.
     pub fn of_data_dir(&self) -> Self {
-        self.only(&[&FIXED[..], &[UPGRADED_FROM]].concat())
-    }
-
-    /// Whether these recorded settings are those of a cluster that began at cluster version 1.
-    pub fn is_upgraded(&self) -> bool {
-        self.0.contains_key(UPGRADED_FROM)
+        self.only(&[&FIXED[..], &[legacy::UPGRADED_FROM]].concat())
     }
 
     /// Whether these recorded settings let leaders hold unscanned QR tickets in memory.

@@ -3,10 +3,10 @@
 
 use crate::account::event_log::EventPosition;
 use crate::cluster::new_region::NewRegion;
+use crate::cluster::slot_abort::Leftovers;
 use crate::cluster::slots::Slots;
 use crate::id::{AccountId, RegionIndex, ShardId, Slot, TicketId};
 use crate::limits::{NODES_PER_DIRECTORY_SHARD, REGIONS_MAX, REMOVED_LOGS_KEPT, SHARDS_PER_REGION_MAX};
-use crate::migration::abort::Leftovers;
 
 /// Epoch of the initial map.
 pub const FIRST_EPOCH: u64 = 1;

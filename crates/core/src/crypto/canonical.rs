@@ -3,10 +3,11 @@
 //! Domain tag, then the fields in order, each as u32 big-endian length ‖ bytes; integers as 8 bytes big-endian; an
 //! absent field has length 0.
 
-use ring::{digest, hmac};
+use ring::hmac;
 
-use crate::id::{AccountId, ClusterId, Digest, RegionKeyId, RequestId, SessionId, Signature, TicketId};
-use crate::model::{Approval, ApprovalKind};
+pub use crate::id::sha256;
+use crate::id::{AccountId, ClusterId, Digest, RegionKeyId, RequestId, SessionId, Signature, TicketId, to_digest};
+use crate::model::{Approval, ApprovalKind, Device};
 
 /// Domain tag of a device proof.
 pub const TAG_PROOF: &str = "kindred/proof/v1";
@@ -56,15 +57,6 @@ impl Canonical {
     }
 }
 
-/// SHA-256 over the concatenation of `parts`. Unlike sha2, ring has vector code for CPUs without SHA extensions.
-pub fn sha256(parts: &[&[u8]]) -> Digest {
-    let mut hash = digest::Context::new(&digest::SHA256);
-    for part in parts {
-        hash.update(part);
-    }
-    to_digest(hash.finish())
-}
-
 /// HMAC-SHA-256 under `key` over the concatenation of `parts`.
 pub fn hmac(key: &[u8; 32], parts: &[&[u8]]) -> Digest {
     let mut mac = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, key));
@@ -72,11 +64,6 @@ pub fn hmac(key: &[u8; 32], parts: &[&[u8]]) -> Digest {
         mac.update(part);
     }
     to_digest(mac.sign())
-}
-
-fn to_digest(output: impl AsRef<[u8]>) -> Digest {
-    let Ok(bytes) = output.as_ref().try_into() else { unreachable!("SHA-256 has 32 bytes") };
-    Digest(bytes)
 }
 
 /// A device's signature over one request.
@@ -174,4 +161,11 @@ impl TicketKey {
         let hit = now.ct_eq(reference) | before.map_or(0.into(), |b| b.ct_eq(reference));
         hit.into()
     }
+}
+
+/// Domain tag of argument hashes.
+pub const TAG_ARGUMENTS: &str = "kindred/arguments/v1";
+
+pub(crate) fn with_device(bytes: Canonical, device: &Device) -> Canonical {
+    bytes.bytes(device.platform.as_bytes()).bytes(device.app_version.as_bytes()).bytes(&device.display_name)
 }

@@ -4,6 +4,5 @@ pub mod canonical;
 pub mod device_key;
 pub mod nonce;
 pub mod region_keys;
-pub mod request_hash;
 pub mod signatures;
 pub mod ticket_keys;

@@ -28,7 +28,7 @@ pub enum Repair {
     /// Restores a lost session from its token. No node of this release proposes it: it exists only to apply stored
     /// entries and those of 0.4.0 nodes, so its effect must not change.
     Readmit(Box<LostSession>),
-    /// Publishes a [token floor](crate::account::access::TokenFloor) for an account that may have been lost whole.
+    /// Publishes a [token floor](crate::model::TokenFloor) for an account that may have been lost whole.
     RequireRenewal(AccountId),
 }
 

@@ -11,7 +11,6 @@
 //! **Invariant:** a handoff command never changes the session set (I12). A stall is not stored: it is a function of the
 //! record and shard time.
 
-pub mod query;
 pub mod request_hash;
 mod stall;
 

@@ -1,8 +1,7 @@
-//! The method names and argument hashes of the handoff calls. See [`crate::crypto::request_hash`].
+//! The method names and argument hashes of the handoff calls. See [`crate::request_hash`].
 
 use super::{HandoffStep, Manifest, Timeouts};
-use crate::crypto::canonical::Canonical;
-use crate::crypto::request_hash::TAG_ARGUMENTS;
+use crate::crypto::canonical::{Canonical, TAG_ARGUMENTS};
 use crate::id::{AccountId, Digest, SessionId};
 
 /// The method name in a proof for `BeginHandoff`.

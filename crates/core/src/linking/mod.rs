@@ -9,7 +9,6 @@ pub mod limits;
 mod policy;
 mod rollout;
 mod step;
-pub mod terms;
 mod validation;
 
 pub use app_version::AppVersion;
@@ -21,9 +20,8 @@ pub use step::{LinkingStep, RolloutAction, StepContext};
 pub use validation::{LinkingError, duration};
 
 use crate::id::{PublicKey, RegionIndex};
-use crate::model::Device;
+use crate::model::{Device, Trial};
 use crate::mutant;
-use terms::Trial;
 
 /// The replicated state, stored in the node registry and changed only by [`Linking::after`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

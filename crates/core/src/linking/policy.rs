@@ -6,10 +6,9 @@ use std::collections::BTreeMap;
 
 use super::app_version::is_ordered;
 use super::limits::TICKET_TTL_MS_MIN;
-use super::terms::{StepUp, TicketTerms, Trial};
 use super::validation::{self, LinkingError, duration_in_range, in_range, require};
 use crate::limits::{CODE_TICKET_TTL_MS, CODE_TRIES_MAX, COMPANION_LIMIT_MAX, QR_TICKET_TTL_MS};
-use crate::model::{Device, Method};
+use crate::model::{Device, Method, StepUp, TicketTerms, Trial};
 
 /// The default is the built-in policy, which has version 0.
 #[derive(Clone, Debug, PartialEq, Eq)]

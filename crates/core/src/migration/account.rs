@@ -12,12 +12,12 @@
 
 use crate::id::{AccountId, RegionIndex};
 use crate::limits::{ACCOUNT_PAYLOAD_BYTES_MAX, ACCOUNT_PAYLOAD_RECORDS_MAX, HISTORY_PIECE_BYTES_MAX};
-use crate::migration::history::{HistoryPiece, history_id};
+use crate::migration::history::history_id;
 use crate::migration::time_rebase::TimeRebase;
 use crate::model::{DirectoryEntry, DirectoryState, OutboundMove, Redirect, TicketOutcome, TicketState, is_blocked};
 use crate::mutant;
-use crate::state_machine::outcome::Outcome;
-use crate::state_machine::state::{AccountPayload, Key, ReadError, Record, Shard, View, record};
+use crate::outcome::Outcome;
+use crate::state::{AccountPayload, HistoryPiece, Key, ReadError, Record, Shard, View, record};
 
 /// One step of a migration, issued by the cluster. Any step may be repeated, delayed or lost.
 #[derive(Clone, Debug, PartialEq, Eq)]

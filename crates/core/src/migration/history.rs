@@ -12,29 +12,7 @@ use crate::id::{AccountId, Digest, SessionId};
 use crate::limits::HISTORY_PIECE_RECORDS_MAX;
 use crate::migration::time_rebase::TimeRebase;
 use crate::model::{Account, Stub};
-use crate::state_machine::state::{AccountPayload, Key, ReadError, Record, Shard, View, record};
-
-/// Names the pieces of one copy of a history. They are numbered from 0.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PieceSet {
-    /// Differs between copies, so that a late piece of one attempt cannot replace that of another.
-    pub id: Digest,
-    pub count: u32,
-}
-
-/// Some of an account's records.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HistoryPiece {
-    pub account: AccountId,
-    /// The id of its [`PieceSet`].
-    pub set: Digest,
-    pub number: u32,
-    /// The source's shard time, which the records' timestamps are relative to, also while the piece is staged.
-    pub time_ms: u64,
-    /// The source's idle clock ([`crate::account::activity`]) at the same instant.
-    pub idle_ms: u64,
-    pub records: Vec<(Key, Record)>,
-}
+use crate::state::{AccountPayload, HistoryPiece, Key, PieceSet, ReadError, Record, Shard, View, record};
 
 impl HistoryPiece {
     /// Upper bound on the encoded size, in bytes.

@@ -1,7 +1,7 @@
-//! Moving an account to another home region, and slots to another shard.
+//! Moving an account to another home region or cluster, and slots to another shard.
 
-pub mod abort;
 pub mod account;
+pub mod bundle;
 pub mod history;
 pub mod slots;
 pub(crate) mod time_rebase;

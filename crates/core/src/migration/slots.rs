@@ -18,7 +18,7 @@
 use crate::cluster::shard_map::ShardMap;
 use crate::cluster::slots::Slots;
 use crate::id::ShardId;
-use crate::state_machine::state::{Key, ReadError, Record, View, record};
+use crate::state::{Key, ReadError, Record, View, record};
 
 /// A batch of records of frozen slots, sent to the destination.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,7 +52,7 @@ pub enum SlotMigrationStep {
     /// Source: all moved records are deleted; the metadata shard writes the map again.
     Finish { epoch: u64 },
     /// Source: ends the migration that began at `start_epoch`, at whichever epoch it has reached
-    /// ([`crate::migration::abort`]). The metadata shard writes the map again.
+    /// ([`crate::cluster::slot_abort`]). The metadata shard writes the map again.
     Abort { start_epoch: u64 },
     /// A shard of a new region, before its first session: takes over the metadata shard's time and repair window. No
     /// account that moves here could otherwise be older than the shard, or be repaired after a disaster recovery.

@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::account::account_recovery::AccountRecovery;
-use crate::model::{Account, Rejection, Session, Ticket, TicketState, Tombstone};
-use crate::state_machine::outcome::{Outcome, Reply};
-use crate::state_machine::state::Record;
+use crate::model::{Account, AccountRecovery, Rejection, Session, Ticket, TicketState, Tombstone};
+use crate::outcome::{Outcome, Reply};
+use crate::state::Record;
 
 /// The readings of two shards' clocks at one instant. A timestamp that would precede the destination's time 0 is
 /// clamped to 0, so a record can become younger but never older.

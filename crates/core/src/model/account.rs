@@ -1,8 +1,8 @@
 //! Accounts and their directory entries.
 
 use super::{Actor, MigrationState, Role, Session, SharedSession};
-use crate::account::account_recovery::AccountRecovery;
-use crate::id::{AccountId, ClaimId, Digest, RegionIndex, RequestId, SessionId};
+use crate::id::{AccountId, AccountRecoveryId, ClaimId, Digest, PublicKey, RegionIndex, RequestId, SessionId};
+use crate::model::Device;
 use crate::mutant;
 
 /// An account and its session set.
@@ -150,4 +150,24 @@ pub(crate) fn is_blocked(account: &Account, is_write: bool) -> bool {
     let outbound = account.migration.outbound.as_ref();
     mutant!(let outbound = crate::mutants::move_copies_before_freeze(outbound));
     outbound.is_some_and(|outbound| is_write || outbound.is_fenced)
+}
+
+/// A request to replace the primary without its key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AccountRecovery {
+    pub id: AccountRecoveryId,
+    /// Key of the new primary.
+    pub device_key: PublicKey,
+    pub device: Device,
+    pub end_companions: bool,
+    /// The leader's wall clock at the start. Informational only.
+    pub started_wall_ms: u64,
+    /// Shard time at which the waiting period ends.
+    pub ready_at_ms: u64,
+    /// Shard time from which it can no longer be completed.
+    pub expires_at_ms: u64,
+    /// A device objected. The record stays, so that the new device can learn why it was refused.
+    pub has_objection: bool,
+    /// The primary that ended the waiting period. `None` before cluster version 5.
+    pub approved_by: Option<SessionId>,
 }

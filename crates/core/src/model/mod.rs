@@ -5,6 +5,7 @@ mod migration;
 mod rejection;
 mod session;
 mod shared_session;
+mod terms;
 mod ticket;
 mod ticket_replies;
 
@@ -13,5 +14,6 @@ pub use migration::*;
 pub use rejection::*;
 pub use session::*;
 pub use shared_session::SharedSession;
+pub use terms::*;
 pub use ticket::*;
 pub use ticket_replies::*;

@@ -1,7 +1,6 @@
 //! Sessions, and the records that remain when they end.
 
-use crate::account::access::{KeyFloor, TokenFloor};
-use crate::id::{Digest, PublicKey, RegionIndex, RequestId, SessionId, TicketId};
+use crate::id::{AccountId, Digest, PublicKey, RegionIndex, RequestId, SessionId, TicketId};
 use crate::limits;
 
 /// Role of a device in its account.
@@ -252,4 +251,22 @@ pub(crate) fn oversized_field(device: &Device) -> Option<&'static str> {
     } else {
         None
     }
+}
+
+/// Tells verifiers that the session's tokens from before `key_generation` are bound to a key that it has replaced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeyFloor {
+    pub session: SessionId,
+    pub key_generation: u64,
+}
+
+/// Tells verifiers that the account's tokens from before `auth_epoch` must be renewed. The renewal then decides whether
+/// a device keeps its access, so a floor ends no session and never has to be lifted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TokenFloor {
+    pub account: AccountId,
+    pub auth_epoch: u64,
+    /// The cause is a lock. Otherwise it is a sign-out that may concern sessions which a disaster recovery has lost.
+    pub is_lock: bool,
 }

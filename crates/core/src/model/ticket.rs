@@ -3,7 +3,7 @@
 use super::{Device, Rejection, TicketReplies};
 use crate::id::{AccountId, Digest, PublicKey, RegionIndex, RegionKeyId, RequestId, SessionId, Signature, TicketId};
 use crate::limits::{CODE_TICKET_TTL_MS, CODE_TRIES_MAX, LABEL_BYTES_MAX, ORIGIN_BYTES_MAX, QR_TICKET_TTL_MS};
-use crate::linking::terms::{StepUp, TicketTerms};
+use crate::model::{StepUp, TicketTerms};
 
 /// How a ticket reaches the approving device.
 #[derive(Clone, Debug, PartialEq, Eq)]

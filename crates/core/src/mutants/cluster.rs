@@ -1,11 +1,10 @@
 //! Bugs in shard time, region keys, membership, placement and disaster recovery.
 
-use crate::cluster::registry::RegistryStep;
 use crate::crypto::region_keys::{KeyStage, Purpose, RegionKey};
 use crate::model::Account;
 use crate::mutants;
-use crate::state_machine::command::{Command, Entry};
-use crate::state_machine::state::Shard;
+use crate::state::Shard;
+use crate::state_machine::command::Entry;
 
 /// Shard time advances by all the time that the leader reports, without a cap.
 pub(crate) fn apply_uncapped_wall(entry: &Entry, elapsed_ms: u64) -> u64 {
@@ -44,16 +43,6 @@ pub(crate) fn balancer_oscillates(from: (i64, i64), to: (i64, i64)) -> Option<Op
 /// The balancer does not count the copies in progress, so it starts any number of them.
 pub(crate) fn moves_unlimited() -> bool {
     mutants::is("moves-unlimited")
-}
-
-/// The registry allows assignments at any cluster version.
-pub(crate) fn assigned_before_finalize() -> bool {
-    mutants::is("assigned-before-finalize")
-}
-
-/// A leader proposes assignments at any cluster version.
-pub(crate) fn assign_needs_no_version(command: &Command) -> bool {
-    mutants::is("assigned-before-finalize") && matches!(command, Command::Registry(RegistryStep::Assign { .. }))
 }
 
 /// After a disaster recovery, an account issues the numbers of its lost sessions again.

@@ -5,9 +5,9 @@ use crate::handoff::{Handoff, HandoffStep, Report, Side};
 use crate::id::{AccountId, SessionId};
 use crate::model::Actor;
 use crate::mutants;
+use crate::state::{Key, ReadError};
 use crate::state_machine::apply::Tx;
 use crate::state_machine::command::Invocation;
-use crate::state_machine::state::{Key, ReadError};
 
 /// A failed handoff ends the companion's session.
 pub(crate) fn handoff_failure_ends_session(

@@ -2,12 +2,11 @@
 
 use crate::cluster::slots::Slots;
 use crate::id::AccountId;
-use crate::migration::history::HistoryPiece;
 use crate::model::{DirectoryState, OutboundMove};
 use crate::mutants;
+use crate::state::{HistoryPiece, Key, ReadError, Record};
 use crate::state_machine::apply::Tx;
 use crate::state_machine::command::Command;
-use crate::state_machine::state::{Key, ReadError, Record};
 
 /// A migrating account accepts writes until it is fenced, although its records were copied before that.
 pub(crate) fn move_copies_before_freeze(outbound: Option<&OutboundMove>) -> Option<&OutboundMove> {

@@ -241,7 +241,6 @@ pub const ALL: &[&str] = &[
     "feed-skips-at-new-source",
     "moves-unlimited",
     "balancer-oscillates",
-    "assigned-before-finalize",
     "idle-balancer-replans",
     "region-unannounced",
     // client

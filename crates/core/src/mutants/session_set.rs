@@ -5,11 +5,11 @@ use crate::crypto::canonical::sha256;
 use crate::id::{AccountId, Digest, PublicKey, SessionId};
 use crate::model::{Account, Actor, EndReason, Role, Session, SetChange, SharedSession, Tombstone};
 use crate::mutants;
+use crate::outcome::{Outcome, Reply};
+use crate::state::{Key, ReadError, Record};
 use crate::state_machine::apply::Tx;
 use crate::state_machine::apply::account::actor_of;
 use crate::state_machine::command::Invocation;
-use crate::state_machine::outcome::{Outcome, Reply};
-use crate::state_machine::state::{Key, ReadError, Record};
 
 /// A command reads the account as it was before its entry, and misses the changes of earlier commands.
 pub(crate) fn link_stale_set() -> bool {

@@ -4,10 +4,10 @@ use crate::id::TicketId;
 use crate::linking::{Linking, Rollout, RolloutState};
 use crate::model::{Rejection, Ticket, TicketState};
 use crate::mutants;
+use crate::outcome::{Outcome, Reply};
+use crate::state::ReadError;
 use crate::state_machine::apply::Tx;
 use crate::state_machine::command::Command;
-use crate::state_machine::outcome::{Outcome, Reply};
-use crate::state_machine::state::ReadError;
 
 /// An approved ticket is cancelled without asking the account's shard, which may already have linked it.
 pub(crate) fn cancel_beats_link(ticket: &Ticket) -> Option<TicketState> {

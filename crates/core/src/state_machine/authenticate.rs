@@ -11,7 +11,6 @@ use crate::account::permissions::{self, Action};
 use crate::code::Code;
 use crate::crypto::canonical::{DeviceProof, approval_bytes, proof_bytes};
 use crate::crypto::nonce::issued_at_ms;
-use crate::crypto::request_hash;
 use crate::crypto::signatures::{SignedMessage, verify_all};
 use crate::crypto::ticket_keys::TicketKeys;
 use crate::disaster_recovery::incarnation;
@@ -19,12 +18,14 @@ use crate::id::{AccountId, ClusterId, Digest, PublicKey, SessionId, ShardId, Sig
 use crate::limits::OPEN_NONCE_TTL_MS;
 use crate::migration::account::redirect_for;
 use crate::model::{Method, Rejection, Scan, Ticket, TicketState};
+use crate::outcome::{CommitResult, Outcome};
+use crate::request_hash;
+use crate::state::{Key, ReadError, Record, Shard, View, record};
 use crate::state_machine::apply::{rejection_for, reply_key, stored_reply, ticket_of};
 use crate::state_machine::command::{Command, Invocation, Principal, Submission};
-use crate::state_machine::outcome::{CommitResult, Outcome};
 use crate::state_machine::properties::{Properties, Signer};
 use crate::state_machine::query::window;
-use crate::state_machine::state::{Key, ReadError, Record, Shard, View, record};
+use crate::state_machine::signed_request;
 
 /// Leader state that authentication needs besides the shard's records.
 #[derive(Clone, Copy)]
@@ -218,7 +219,7 @@ fn verified_principal(
             matches!(signer, Signer::SessionOrToken(_, session) | Signer::Token(session) if session == presented);
         return Ok(if is_own_session { Ok(Principal::Token(*presented)) } else { Err(Rejection::CallerNotAllowed) });
     }
-    let signed = request_hash::of_command(command, submission.reference.as_deref());
+    let signed = signed_request::of_command(command, submission.reference.as_deref());
     if let Principal::Operator(name) = principal {
         if !permissions::is_for_operators(action) {
             return Ok(Err(Rejection::CallerNotAllowed));

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use crate::account::access::Login;
 use crate::account::account_recovery::AccountRecoveryStep;
-use crate::account::bundle::Bundle;
 use crate::account::event_log::{HeldEvent, WebhookProgress};
 use crate::account::join::Join;
+use crate::account::permissions::{self, Action};
 use crate::account::suspension::SignedUnlink;
 use crate::cluster::registry::RegistryStep;
 use crate::code::{CodeLookup, MatchNumber};
@@ -15,10 +15,12 @@ use crate::crypto::region_keys::KeyStep;
 use crate::disaster_recovery::repair::Repair;
 use crate::handoff::{HandoffStep, Report};
 use crate::id::{AccountId, ClaimId, Digest, PublicKey, RegionIndex, RegionKeyId, RequestId, SessionId, TicketId};
-use crate::linking::terms::TicketTerms;
 use crate::migration::account::MoveStep;
+use crate::migration::bundle::Bundle;
 use crate::migration::slots::SlotMigrationStep;
-use crate::model::{Approval, Device, Method, Requester, RequesterContext, Scan, Ticket, TicketOutcome};
+use crate::model::{
+    Account, Approval, Device, Method, Requester, RequesterContext, Scan, Ticket, TicketOutcome, TicketTerms,
+};
 
 /// One Raft log entry: a batch of commands, plus the time and randomness that the proposing leader supplied.
 ///
@@ -38,15 +40,15 @@ pub struct Entry {
     /// Whether new sessions get a status-list index. False in entries written before status lists existed, so that
     /// every release applies them identically.
     pub assigns_status_indexes: bool,
-    /// Whether the tickets that this entry opens are compact (`docs/design/pairing.md`). Not at cluster version 1.
+    /// Whether the tickets that this entry opens are compact (`docs/design/pairing.md`). False only in [old
+    /// entries](crate::legacy).
     pub is_compact: bool,
-    /// How long the entry's [events](crate::account::event_log) are kept. With 0 it has none, as before cluster
-    /// version 3.
+    /// How long the entry's [events](crate::account::event_log) are kept. With 0 it has none.
     pub event_retention_ms: u64,
-    /// Whether the commands of earlier cluster versions follow the rules of [`crate::account::access`].
-    pub is_version_4: bool,
+    /// Whether commands follow the rules of [`crate::account::access`]. False only in [old entries](crate::legacy).
+    pub has_revocation_rules: bool,
     /// Whether commands follow the rules of [`ClusterVersion::REMOVALS`](crate::cluster::version::ClusterVersion).
-    pub is_version_5: bool,
+    pub has_removal_rules: bool,
     /// Whether locks have events.
     pub has_lock_events: bool,
     /// The commands, in order; at most [`crate::limits::ENTRY_COMMANDS_MAX`].
@@ -132,7 +134,7 @@ pub enum Command {
     },
     /// Binds a ticket to the scanning account.
     Scan { ticket: TicketId, scan: Scan },
-    /// Records the approval and sets [`crate::state_machine::state::Timer::Saga`], so that the ticket's shard leader
+    /// Records the approval and sets [`crate::state::Timer::Saga`], so that the ticket's shard leader
     /// completes the link if the frontend dies. `number` is the match number that the owner confirmed; see
     /// [`crate::model::Ticket::needs_number_match`].
     Approve {
@@ -278,4 +280,19 @@ pub struct Submission {
     pub reference: Option<Vec<u8>>,
     /// The shard drops the submission if it has not proposed it within this time.
     pub propose_within_ms: u64,
+}
+
+/// Builds the Suspend command if, in the last known state of `account`, the signer is the primary and may end the
+/// session. The home region later checks the unlink against the current state.
+pub fn suspend_command(account: &Account, session: &SessionId, proof: &DeviceProof, now_ms: u64) -> Option<Command> {
+    let unlink = SignedUnlink::new(proof)?;
+    let live = |id: &SessionId| account.sessions.iter().find(|session| session.id == *id);
+    let actor = live(&unlink.signer)?;
+    let target = live(session)?;
+    // The home region would reject an older epoch too. A newer one may be current.
+    if proof.account.as_ref() != Some(&account.id) || unlink.auth_epoch < account.auth_epoch {
+        return None;
+    }
+    permissions::authorize(account, Action::Suspend, Some(actor), Some(target), now_ms).ok()?;
+    Some(Command::Suspend { account: account.id.clone(), session: *session, key: actor.device_key, unlink })
 }

@@ -5,8 +5,9 @@
 
 use crate::handoff::{Handoff, State};
 use crate::id::{AccountId, PublicKey, RegionIndex, RequestId, SessionId, TicketId};
-use crate::linking::terms::TicketTerms;
-use crate::model::{Account, Actor, Device, EndReason, Method, Rejection, Session, SetChange, Ticket, TicketState};
+use crate::model::{
+    Account, Actor, Device, EndReason, Method, Rejection, Session, SetChange, Ticket, TicketState, TicketTerms,
+};
 
 /// An observation for pairing health. Backends receive the separate [event log](crate::account::event_log).
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,8 +7,8 @@ use crate::account::event_log::{EventBatch, HeldEvent};
 use crate::account::suspension::Suspension;
 use crate::id::{AccountId, Digest, PublicKey, SessionId, TicketId};
 use crate::model::{Account, Deletion, RevocationBatch, Stub, TicketOutcome, Tombstone};
-use crate::state_machine::outcome::OutboxItem;
-use crate::state_machine::state::{Change, Key, ReadError, Record, Timer, View, key_hash, record};
+use crate::outcome::OutboxItem;
+use crate::state::{Change, Key, ReadError, Record, Timer, View, key_hash, record};
 
 /// A [`View`] that keeps all of a shard's records in an ordered map.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -63,7 +63,7 @@ impl View for Memory {
 
     fn wall_timers(&self, until_ms: u64, limit: usize) -> Result<Vec<(u64, Timer)>, ReadError> {
         let due = self.timers(until_ms, usize::MAX)?.into_iter();
-        Ok(due.filter(|(due_ms, _)| *due_ms >= super::state::WALL_TIMERS_FROM_MS).take(limit).collect())
+        Ok(due.filter(|(due_ms, _)| *due_ms >= crate::account::lifetime::WALL_TIMERS_FROM_MS).take(limit).collect())
     }
 
     fn outbox(&self, from: u64, limit: usize) -> Result<Vec<OutboxItem>, ReadError> {

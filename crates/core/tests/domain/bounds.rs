@@ -1,13 +1,12 @@
 //! Values at a limit are accepted and values above it are rejected. `apply` depends on size estimates, so they must be
 //! the same in every release.
 
-use kindred_core::account::bundle::Bundle;
 use kindred_core::account::suspension::Suspension;
 use kindred_core::limits::*;
+use kindred_core::migration::bundle::Bundle;
 use kindred_core::migration::slots::SlotBatch;
-use kindred_core::model::FormerStatusIndex;
-use kindred_core::model::{RequesterContext, SetChange};
-use kindred_core::state_machine::state::AccountPayload;
+use kindred_core::model::{FormerStatusIndex, RequesterContext, SetChange};
+use kindred_core::state::AccountPayload;
 
 use crate::support::samples::{Samples, stored_reply, stub};
 use crate::support::*;

@@ -1,13 +1,11 @@
-//! Decoding and verification for both types of device key, and the cluster version that P-256 keys need.
+//! Decoding and verification for both types of device key.
 
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::crypto::device_key::SecretKey;
 use kindred_core::crypto::signatures::{SignedMessage, verify, verify_all};
-use kindred_core::id::{AccountId, DeviceKey, KeyType, PublicKey, SessionId, Signature, unhex};
-use kindred_core::state_machine::command::Command;
+use kindred_core::id::{KeyType, PublicKey, Signature, unhex};
 use proptest::prelude::*;
 
-use crate::support::{register, seeded};
+use crate::support::seeded;
 
 fn p256(seed: u8) -> SecretKey {
     SecretKey::new(KeyType::P256, &[seed; 32])
@@ -65,7 +63,7 @@ fn keys_that_share_an_x_coordinate_are_different_devices() {
     let secret = p256(1);
     let key = secret.public_key();
     let negated = PublicKey::from_slice(&[&[key.as_bytes()[0] ^ 1], &key.0[..]].concat()).unwrap();
-    for other in [negated, DeviceKey(key.0)] {
+    for other in [negated, PublicKey::ed25519(key.0)] {
         assert_ne!(other, key);
         assert!(!verify(&other, b"m", &secret.sign(b"m")));
     }
@@ -108,17 +106,6 @@ fn valid_ed25519_batch_does_not_vouch_for_a_p256_signature() {
         assert_eq!(verify_all(&all), (0..6).map(|n| n != bad).collect::<Vec<_>>());
     }
     assert!(!verify(&p256(1).public_key(), b"m", &Signature([0; 64])));
-}
-
-#[test]
-fn commands_with_a_p256_key_need_the_cluster_version() {
-    let account = AccountId::new(b"ann").unwrap();
-    for (key_type, version) in [(KeyType::Ed25519, ClusterVersion::INITIAL), (KeyType::P256, ClusterVersion::P256_KEYS)]
-    {
-        let device_key = SecretKey::new(key_type, &[1; 32]).public_key();
-        let rotate = Command::RotateDeviceKey { account: account.clone(), session: SessionId([1; 16]), device_key };
-        assert_eq!([register(&account, device_key), rotate].map(|command| command.required_version()), [version; 2]);
-    }
 }
 
 proptest! {

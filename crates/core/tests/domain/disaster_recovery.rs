@@ -6,10 +6,9 @@ use kindred_core::crypto::region_keys::RegionKeys;
 use kindred_core::disaster_recovery::incarnation::{self, of, with_incarnation};
 use kindred_core::disaster_recovery::repair::{LostSession, Repair};
 use kindred_core::limits::{INCARNATION_NUMBERS, LABEL_BYTES_MAX, QUARANTINE_MS, REVOCATION_TTL_MS};
-use kindred_core::model::{Actor, Role};
-use kindred_core::model::{MigrationState, OutboundMove};
-use kindred_core::state_machine::query::SessionStatus;
-use kindred_core::state_machine::query::answer;
+use kindred_core::model::{Actor, MigrationState, OutboundMove, Role};
+use kindred_core::state::recovered;
+use kindred_core::state_machine::query::{SessionStatus, answer};
 
 /// A recovered shard that has a primary and a tablet, and the writes that it lost.
 struct Fixture {
@@ -70,14 +69,14 @@ impl Fixture {
 /// The shard after `kindred recover`.
 fn recovered(before_loss: Shard) -> Shard {
     let mut shard = before_loss;
-    let is_again = incarnation::is_in_repair_window(&shard.clock());
+    let is_again = recovered::is_in_repair_window(&shard.clock());
     // The invariant checker's history does not apply across a recovery.
     shard.skip_checks();
     shard.index = with_incarnation(shard.index, of(shard.index) + 1);
     for record in shard.memory.records.values_mut() {
         match record {
-            Record::Account(account) => *account = incarnation::account(account.as_ref().clone(), is_again).into(),
-            Record::Shard(clock) => *clock = incarnation::shard(clock.clone()),
+            Record::Account(account) => *account = recovered::account(account.as_ref().clone(), is_again).into(),
+            Record::Shard(clock) => *clock = recovered::shard(clock.clone()),
             _ => {}
         }
     }
@@ -285,10 +284,10 @@ fn recovery_raises_counters_and_cancels_migration() {
         migration: MigrationState { outbound: outbound.clone(), ..MigrationState::default() },
         ..samples.account.clone()
     };
-    let mut after = incarnation::account(before.clone(), false);
+    let mut after = recovered::account(before.clone(), false);
     assert_eq!((incarnations(&after), of(after.home_epoch), &after.migration.outbound), ([1; 4], 1, &None));
     let change = (Key::Change(account(1), 4), Record::Change(samples.change(4)));
-    let payload = incarnation::payload(
+    let payload = recovered::payload(
         samples.payload(vec![(Key::Account(account(1)), Record::Account(before.into())), change]),
         false,
     );
@@ -297,8 +296,8 @@ fn recovery_raises_counters_and_cancels_migration() {
         (of(payload.home_epoch), payload.records),
         (1, vec![(Key::Account(account(1)), Record::Account(after.into()))])
     );
-    assert_eq!(incarnation::region_keys(RegionKeys { version: 7, keys: Vec::new() }).version, with_incarnation(7, 1));
-    assert!(incarnation::shard(samples.shard.clock()).last_status_index > 1_000_000);
+    assert_eq!(recovered::region_keys(RegionKeys { version: 7, keys: Vec::new() }).version, with_incarnation(7, 1));
+    assert!(recovered::shard(samples.shard.clock()).last_status_index > 1_000_000);
     assert_eq!(
         [with_incarnation(with_incarnation(7, 1), 3), incarnation::initial(7, with_incarnation(9, 3))],
         [3 << 40 | 7; 2]

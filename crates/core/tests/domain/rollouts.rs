@@ -1,14 +1,13 @@
 //! Linking policies, their rollouts, and incidents.
 
 use kindred_core::cluster::registry::{Registry, RegistryStep};
-use kindred_core::cluster::version::ClusterVersion;
-use kindred_core::disaster_recovery::incarnation;
 use kindred_core::linking::limits::{CLOSED_INCIDENTS_KEPT, EVENTS_KEPT, INCIDENT_UPDATES_KEPT, ROLLOUTS_KEPT};
 use kindred_core::linking::{
     AppVersion, EventKind, Linking, LinkingPolicy, LinkingStep, Plan, PolicyRefusal, RolloutAction, RolloutState,
     Stage, StepContext,
 };
 use kindred_core::model::{Device, Method};
+use kindred_core::state::recovered;
 use kindred_test_support::fuzz;
 
 use crate::support::*;
@@ -319,7 +318,6 @@ fn shard_supplies_the_author_and_the_time() {
     let command = |step| Command::Registry(RegistryStep::Linking(step));
     let start = command(LinkingStep::Start { request: request(1), plan: Box::new(plan(vec![stage(5)])) });
     let advance = command(LinkingStep::Advance { rollout: 1, stage: 0, note: String::new() });
-    assert_eq!(start.required_version(), ClusterVersion::LINKING_POLICY);
     assert_eq!(shard.by_cluster(start.clone()), Err(Rejection::CallerNotAllowed));
     assert_eq!(shard.by_operator(start), Ok(Outcome::Done));
     assert_eq!(shard.by_cluster(advance.clone()), Err(Rejection::InvalidRequest("command")));
@@ -334,9 +332,8 @@ fn shard_supplies_the_author_and_the_time() {
 
 #[test]
 fn recovery_skips_versions_that_lost_writes_may_have_used() {
-    let recovered = |cluster_version| incarnation::registry(Registry { cluster_version, ..Registry::default() }, "a");
-    assert_eq!(recovered(ClusterVersion::INITIAL).linking, Linking::default());
-    let mut world = World { linking: recovered(ClusterVersion::LINKING_POLICY).linking, ..World::default() };
+    let recovered = recovered::registry(Registry::default(), "a");
+    let mut world = World { linking: recovered.linking, ..World::default() };
     world.complete();
     world.open(None, "recovered").unwrap();
     assert_eq!((world.linking.active.version, world.linking.incidents[0].id), (1_001, 1_001));

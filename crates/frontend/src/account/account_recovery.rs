@@ -4,18 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kindred_core::account::account_recovery::{
-    AccountRecovery, AccountRecoveryStatus, AccountRecoveryStep, METHOD_COMPLETE, complete_hash,
+    AccountRecoveryStatus, AccountRecoveryStep, METHOD_COMPLETE, complete_hash,
 };
-use kindred_core::cluster::features::Feature;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::env::Env;
 use kindred_core::id::{AccountId, AccountRecoveryId, PublicKey, SessionId};
-use kindred_core::limits::{
-    ACCOUNT_RECOVERY_WAIT_MS_DEFAULT, ACCOUNT_RECOVERY_WAIT_MS_MAX, ACCOUNT_RECOVERY_WAIT_MS_MIN,
-};
-use kindred_core::model::{Account, Rejection};
+use kindred_core::limits::{ACCOUNT_RECOVERY_WAIT_MS_DEFAULT, ACCOUNT_RECOVERY_WAIT_MS_MAX};
+use kindred_core::model::{Account, AccountRecovery, Rejection};
+use kindred_core::outcome::Outcome;
 use kindred_core::state_machine::command::Command;
-use kindred_core::state_machine::outcome::Outcome;
 use kindred_wire::convert;
 use kindred_wire::pb::account::v1 as pb;
 use kindred_wire::pb::account::v1::complete_recovery_reply::Outcome as Progress;
@@ -105,27 +102,23 @@ impl AccountRecoveryService {
     ) -> NonceResult<pb::StartRecoveryReply> {
         let device = convert::decode_device(request.device)?;
         let (signed, account, device_key) = signed_by_new_key(request.proof, &request.device_key)?;
-        self.check_version().await?;
         let wall_ms = self.env.clock.wall_ms();
         let revoked = |found: &Account| found.logins_revoked_wall_ms;
         let is_undated = self.versions.is_at(ClusterVersion::REMOVALS)
             && login.is_undated(&self.accounts, &account, &request.home_region, wall_ms, revoked).await?;
         let wait_ms = self.wait_ms(&account, &request.home_region, is_undated).await?;
-        self.versions.check_new_key(&device_key).await?;
         self.refuse_old_login(&account, &request.home_region, login).await?;
         let end_companions = request.end_companions;
         let step = match login.age_ms {
-            Some(login_age_ms) if self.versions.has_reached(ClusterVersion::ACCOUNT_LIFECYCLE).await? => {
-                AccountRecoveryStep::StartAfterLogin {
-                    device_key,
-                    device,
-                    end_companions,
-                    wait_ms,
-                    login_age_ms,
-                    is_undated,
-                }
-            }
-            _ => AccountRecoveryStep::Start { device_key, device, end_companions, wait_ms },
+            Some(login_age_ms) => AccountRecoveryStep::StartAfterLogin {
+                device_key,
+                device,
+                end_companions,
+                wait_ms,
+                login_age_ms,
+                is_undated,
+            },
+            None => AccountRecoveryStep::Start { device_key, device, end_companions, wait_ms },
         };
         let submission = signed.submission(Command::AccountRecovery { account: account.clone(), step });
         match self.accounts.submit(&account, &request.home_region, submission).await? {
@@ -160,12 +153,9 @@ impl AccountRecoveryService {
 
     /// The waiting period to propose. Even if account recovery is disabled, a primary that signed out can be succeeded.
     async fn wait_ms(&self, account: &AccountId, hint: &str, is_undated: bool) -> Result<u64, Failure> {
-        let is_enabled = self.versions.require_enabled(Feature::AccountRecovery, "account recovery").await;
-        let has_lifecycle = self.router.shards().cluster_version() >= ClusterVersion::ACCOUNT_LIFECYCLE;
-        match is_enabled.and_then(|()| self.enabled_wait()) {
-            Ok(Duration::ZERO) if !has_lifecycle => Ok(ACCOUNT_RECOVERY_WAIT_MS_MIN),
+        match self.enabled_wait() {
             Ok(wait) => Ok(u64::try_from(wait.as_millis()).unwrap_or(u64::MAX)),
-            Err(refusal) if has_lifecycle => match self.accounts.read(account, hint).await {
+            Err(refusal) => match self.accounts.read(account, hint).await {
                 // The shard ignores the period, unless another device has become the primary since this read.
                 Ok((_, found, _)) if found.skips_recovery_wait(is_undated) => Ok(ACCOUNT_RECOVERY_WAIT_MS_MAX),
                 // An undated login must wait, but a refusal would leave the owner who has logged out no way in.
@@ -173,7 +163,6 @@ impl AccountRecoveryService {
                 Err(failure) if failure.retry_after_ms.is_some() => Err(failure),
                 _ => Err(refusal),
             },
-            Err(refusal) => Err(refusal),
         }
     }
 
@@ -184,7 +173,6 @@ impl AccountRecoveryService {
         request: pb::CompleteRecoveryRequest,
     ) -> NonceResult<Progress> {
         let (signed, id, device_key) = signed_by_new_key(request.proof, &request.device_key)?;
-        self.check_version().await?;
         if !self.proofs.is_valid(&device_key, METHOD_COMPLETE, &signed.proof, &complete_hash(&id, &device_key)) {
             return Err(Failure::new(Reason::ProofInvalid));
         }
@@ -245,7 +233,6 @@ impl AccountRecoveryService {
         let account = signed.account()?;
         signed.session()?;
         let recovery = recovery_id(&request.recovery)?;
-        self.check_version().await?;
         let step = AccountRecoveryStep::Cancel { recovery };
         let submission = signed.submission(Command::AccountRecovery { account: account.clone(), step });
         match self.accounts.submit(&account, &request.home_region, submission).await? {
@@ -254,10 +241,6 @@ impl AccountRecoveryService {
             }
             _ => Err(unexpected()),
         }
-    }
-
-    async fn check_version(&self) -> Result<(), Failure> {
-        self.versions.require(ClusterVersion::ACCOUNT_RECOVERY, "account recovery").await
     }
 
     fn enabled_wait(&self) -> Result<Duration, Failure> {

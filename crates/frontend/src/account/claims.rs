@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::crypto::canonical::{Canonical, DeviceProof};
 use kindred_core::id::{AccountId, ClaimId, PublicKey, RegionIndex, RequestId};
 use kindred_core::model::{DirectoryEntry, DirectoryState};
@@ -16,12 +15,10 @@ use crate::request::reply::unexpected;
 use crate::request::submission::SignedRequest;
 use crate::routing::ShardRouter;
 use crate::routing::accounts::AccountRouter;
-use crate::routing::version_checks::VersionChecks;
 use crate::subsystems::Subsystems;
 
 pub(super) struct Claims {
     router: Arc<ShardRouter>,
-    versions: Arc<VersionChecks>,
     accounts: Arc<AccountRouter>,
     proofs: Arc<Proofs>,
     reuses_deleted_ids: bool,
@@ -31,7 +28,6 @@ impl Claims {
     pub(super) fn new(shared: &Subsystems, reuses_deleted_ids: bool) -> Self {
         Self {
             router: shared.router.clone(),
-            versions: shared.versions.clone(),
             accounts: shared.accounts.clone(),
             proofs: shared.proofs.clone(),
             reuses_deleted_ids,
@@ -50,17 +46,7 @@ impl Claims {
             "" => self.router.shards().region(),
             name => self.router.known_region(name, "home_region")?,
         };
-        // Before the claim, which would reserve the id.
-        self.versions.check_key_type(key).await?;
         let claim = derive_claim_id(&proof.request, key);
-        if let Err(refusal) = self.versions.check_new_key(key).await {
-            // A node that has enabled the key type may have served an earlier attempt. The device must keep that key.
-            match self.accounts.directory_entry(account).await {
-                Ok(entry) if entry.claim == claim => {}
-                Err(failure) if failure.reason != Reason::AccountNotFound => return Err(failure),
-                _ => return Err(refusal),
-            }
-        }
         match self.claim_if_fresh(account, claim, home, proof).await {
             Err(exists) if exists.reason == Reason::AccountExists => {
                 Box::pin(self.reusable_claim(account, key, proof)).await
@@ -127,7 +113,6 @@ impl Claims {
             Answer::Account(None) => Ok(entry),
             Answer::Deleted(_) if !self.reuses_deleted_ids => Err(reserved_id()),
             Answer::Deleted(deletion) => {
-                self.versions.require(ClusterVersion::ACCOUNT_LIFECYCLE, "registering a deleted id").await?;
                 self.proofs.check_nonce(read.shard, &proof.nonce).await?;
                 let claim = ClaimId::after_deletion(deletion.set_version);
                 self.accounts.claim(account, claim, home, proof.request).await

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use http::Extensions;
 use kindred_core::account::account_recovery::AccountRecoveryStep;
 use kindred_core::cluster::version::ClusterVersion;
+use kindred_core::outcome::{CommitResult, Outcome};
 use kindred_core::state_machine::command::Command;
-use kindred_core::state_machine::outcome::{CommitResult, Outcome};
 use kindred_wire::convert;
 use kindred_wire::pb::account::v1 as pb;
 use kindred_wire::reason::Reason;
@@ -63,7 +63,6 @@ impl pb::lifecycle_server::Lifecycle for LifecycleService {
         let (_, extensions, request) = request.into_parts();
         let principal = RequestPrincipal::from_request(&extensions, None, &request.account, &request.request_id)?;
         let step = AccountRecoveryStep::Cancel { recovery: recovery_id(&request.recovery)? };
-        self.versions.require(ClusterVersion::ACCESS_REVOCATION, "rejecting an account recovery").await?;
         let command = Command::AccountRecovery { account: principal.account().clone(), step };
         let (outcome, _) = self.accounts.submit(principal.account(), "", principal.submission(command)).await?;
         Ok(Response::new(pb::RejectRecoveryReply { cancelled: matches!(outcome, Outcome::AccountRecovery(Some(_))) }))
@@ -75,7 +74,6 @@ impl pb::lifecycle_server::Lifecycle for LifecycleService {
     ) -> Result<Response<pb::RevokeAccessReply>, Status> {
         let (_, extensions, request) = request.into_parts();
         let principal = RequestPrincipal::from_request(&extensions, None, &request.account, &request.request_id)?;
-        self.versions.require(ClusterVersion::ACCESS_REVOCATION, "revoking access").await?;
         Ok(Response::new(self.revoker.revoke(&principal, request.end_companions).await?))
     }
 }
@@ -116,7 +114,6 @@ impl LifecycleService {
             (false, None) => Some(convert::session_id(&session, "session")?),
             (false, Some(_)) => return Err(invalid("session").expecting("nothing, because the proof names it")),
         };
-        self.versions.require(ClusterVersion::ACCOUNT_LIFECYCLE, "signing out the primary").await?;
         let (home, found, _) = self.accounts.read_for_caller(caller.as_ref(), account, &home_region).await?;
         // An incident never holds back an operator who ends one named session (I30).
         if end_companions || named.is_none() {
@@ -146,7 +143,6 @@ impl LifecycleService {
         let principal =
             RequestPrincipal::from_request(extensions, request.proof, &request.account, &request.request_id)?;
         let step = AccountRecoveryStep::Approve { recovery: recovery_id(&request.recovery)? };
-        self.versions.require(ClusterVersion::ACCOUNT_LIFECYCLE, "approving an account recovery").await?;
         let command = Command::AccountRecovery { account: principal.account().clone(), step };
         let advice = "only the primary can approve a new phone; use the old phone, or let the waiting period pass";
         match self.submit(&principal, &request.home_region, command, advice).await? {

@@ -4,14 +4,13 @@ use std::sync::Arc;
 
 use kindred_core::account::access::Login;
 use kindred_core::account::join::Join;
-use kindred_core::cluster::features::Feature;
 use kindred_core::cluster::version::ClusterVersion;
-use kindred_core::crypto::request_hash::{self, METHOD_JOIN};
 use kindred_core::env::Env;
 use kindred_core::id::{AccountId, RegionIndex};
 use kindred_core::model::{Account, DirectoryEntry};
+use kindred_core::outcome::Outcome;
+use kindred_core::request_hash::{self, METHOD_JOIN};
 use kindred_core::state_machine::command::Command;
-use kindred_core::state_machine::outcome::Outcome;
 use kindred_wire::convert;
 use kindred_wire::pb::account::v1 as pb;
 use kindred_wire::reason::Reason;
@@ -119,17 +118,17 @@ impl LoginsService {
         let (signed, account, device_key) = signed_by_new_key(request.proof, &request.device_key)?;
         let device = convert::decode_device(request.device)?;
         let session_lifetime_ms = convert::decode_lifetime(request.session_lifetime_ms)?;
-        self.require_enabled().await?;
+        self.require_enabled()?;
         let arguments = request_hash::join(&account, &device_key, &device, session_lifetime_ms);
         if !self.proofs.is_valid(&device_key, METHOD_JOIN, &signed.proof, &arguments) {
             return Err(Failure::new(Reason::ProofInvalid));
         }
         let companions_max = self.policy_limit()?;
-        let (home, claimed) = match self.find(&account, &request.home_region, &signed).await {
+        let (home, claimed) = match self.accounts.read(&account, &request.home_region).await {
             Err(missing) if missing.reason == Reason::AccountNotFound && !request.needs_primary => {
                 Box::pin(self.claim(&account, &request.home_region, &signed)).await?
             }
-            found => (found?, None),
+            found => (found?.0, None),
         };
         let wall_ms = self.env.clock.wall_ms();
         let removed = |found: &Account| found.logins_revoked_wall_ms.max(found.signed_out_wall_ms);
@@ -151,30 +150,19 @@ impl LoginsService {
         self.commit(&signed, join, login).await
     }
 
-    async fn require_enabled(&self) -> Result<(), Failure> {
+    fn require_enabled(&self) -> Result<(), Failure> {
         if self.mode == JoinMode::Off {
             let why = "a login cannot add a device, because accounts.join is off; link it from a device that is signed \
                        in, or ask the operator to set accounts.join to `approval` or `allowed`";
             return Err(Failure::new(Reason::CallerNotAllowed).with(JOIN, self.mode.name()).with(WHY, why));
         }
-        self.versions.require(ClusterVersion::JOIN, "joining by login").await
+        Ok(())
     }
 
     /// The active policy's companion limit. A candidate policy does not apply, because its guardrail sees only tickets.
     fn policy_limit(&self) -> Result<Option<u32>, Failure> {
         self.versions.require_policy_known()?;
-        let shards = self.router.shards();
-        Ok(shards.registry().linking.active.companions_max.filter(|_| shards.has_feature(Feature::LinkingPolicies)))
-    }
-
-    /// The home region of an account that exists, if it may have a key of the signer's type.
-    async fn find(&self, account: &AccountId, hint: &str, signed: &SignedRequest) -> Result<RegionIndex, Failure> {
-        let (home, found, _) = self.accounts.read(account, hint).await?;
-        // A node that has enabled the key type may have served an earlier attempt. The device must keep that key.
-        if !found.live_sessions().any(|session| session.device_key == signed.key) {
-            self.versions.check_new_key(&signed.key).await?;
-        }
-        Ok(home)
+        Ok(self.router.shards().registry().linking.active.companions_max)
     }
 
     /// Claims the id of a new account. Returns no entry if another device has just created the account.
@@ -185,9 +173,9 @@ impl LoginsService {
         signed: &SignedRequest,
     ) -> Result<(RegionIndex, Option<DirectoryEntry>), Failure> {
         match self.claims.claim(account, home_region, signed).await {
-            Err(exists) if exists.reason == Reason::AccountExists => match self.find(account, "", signed).await {
+            Err(exists) if exists.reason == Reason::AccountExists => match self.accounts.read(account, "").await {
                 Err(missing) if missing.reason == Reason::AccountNotFound => Err(exists),
-                found => Ok((found?, None)),
+                found => Ok((found?.0, None)),
             },
             claimed => claimed.map(|entry| (entry.home, Some(entry))),
         }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use http::Extensions;
 use kindred_core::limits::{COMPANION_LIMIT_MAX, COMPANION_LIMIT_MIN};
 use kindred_core::model::Role;
+use kindred_core::outcome::{CommitResult, Outcome};
 use kindred_core::state_machine::command::Command;
-use kindred_core::state_machine::outcome::{CommitResult, Outcome};
 use kindred_wire::convert;
 use kindred_wire::pb::account::v1 as account;
 use kindred_wire::pb::session::v1 as session;
@@ -19,24 +19,17 @@ use crate::request::reply::{NonceResult, feed_position, invalid, unexpected};
 use crate::request::submission::SignedRequest;
 use crate::routing::ShardRouter;
 use crate::routing::accounts::AccountRouter;
-use crate::routing::version_checks::VersionChecks;
 use crate::subsystems::Subsystems;
 
 pub(crate) struct AccountManager {
     router: Arc<ShardRouter>,
     accounts: Arc<AccountRouter>,
-    versions: Arc<VersionChecks>,
     incidents: Incidents,
 }
 
 impl AccountManager {
     pub(crate) fn new(shared: &Subsystems) -> Self {
-        Self {
-            router: shared.router.clone(),
-            accounts: shared.accounts.clone(),
-            versions: shared.versions.clone(),
-            incidents: Incidents::new(shared),
-        }
+        Self { router: shared.router.clone(), accounts: shared.accounts.clone(), incidents: Incidents::new(shared) }
     }
 
     pub(crate) async fn change_limit(
@@ -85,7 +78,6 @@ impl AccountManager {
         let principal =
             RequestPrincipal::from_request(extensions, request.proof, &request.account, &request.request_id)?;
         let device_key = convert::device_key(&request.device_key, "device_key")?;
-        self.versions.check_new_key(&device_key).await?;
         let device = convert::decode_device(request.device)?;
         let keep_companions = request.keep_companions.ok_or_else(|| invalid("keep_companions"))?;
         let possession = possession_proof(request.possession, &device_key)?;
@@ -171,7 +163,6 @@ impl AccountManager {
         let session = signed.session()?;
         let device_key = convert::device_key(&request.device_key, "device_key")?;
         let possession = possession_proof(request.possession, &device_key)?;
-        self.versions.check_new_key(&device_key).await?;
         let command = Command::RotateDeviceKey { account: account.clone(), session, device_key };
         let mut submission = signed.submission(command);
         submission.possession = Some(possession);
@@ -183,7 +174,7 @@ impl AccountManager {
     }
 }
 
-/// Extracts the changed session and its set version. Replies stored by older releases lack the version and yield 0.
+/// Extracts the changed session and its set version. A stored reply may lack the version, and yields 0.
 fn changed_session(
     (outcome, committed): (Outcome, CommitResult),
 ) -> Result<(session::SessionRecord, u64, CommitResult), Failure> {

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::model::Account;
 use kindred_core::state_machine::command::Command;
 use kindred_wire::convert;
@@ -13,7 +12,6 @@ use crate::request::principal::RequestPrincipal;
 use crate::request::submission::operator_submission;
 use crate::routing::ShardRouter;
 use crate::routing::accounts::AccountRouter;
-use crate::routing::version_checks::VersionChecks;
 use crate::subsystems::Subsystems;
 
 /// Stands for the app's login, which has no certificate of its own.
@@ -21,18 +19,16 @@ const LOGIN_ACTOR: &str = "login";
 
 pub(super) struct Names {
     router: Arc<ShardRouter>,
-    versions: Arc<VersionChecks>,
     accounts: Arc<AccountRouter>,
 }
 
 impl Names {
     pub(super) fn new(shared: &Subsystems) -> Self {
-        Self { router: shared.router.clone(), versions: shared.versions.clone(), accounts: shared.accounts.clone() }
+        Self { router: shared.router.clone(), accounts: shared.accounts.clone() }
     }
 
     pub(super) async fn set(&self, principal: &RequestPrincipal, name: &str, hint: &str) -> Result<(), Failure> {
         let name = convert::decode_account_name(name)?;
-        self.versions.require(ClusterVersion::ACCOUNT_NAMES, "naming an account").await?;
         let command = Command::SetName { account: principal.account().clone(), name };
         self.accounts.submit(principal.account(), hint, principal.submission(command)).await.map(drop)
     }
@@ -40,8 +36,7 @@ impl Names {
     /// Takes the name from a login that has just been let in. A failure does not fail that sign-in, and the next one
     /// tries again.
     pub(super) async fn adopt(&self, account: &Account, login: &ReportedLogin) {
-        let has_names = self.router.shards().cluster_version() >= ClusterVersion::ACCOUNT_NAMES;
-        let Some(name) = login.name.clone().filter(|name| has_names && *name != account.name) else { return };
+        let Some(name) = login.name.clone().filter(|name| *name != account.name) else { return };
         let command = Command::SetName { account: account.id.clone(), name };
         let submission = operator_submission(self.router.random_request_id(), LOGIN_ACTOR, command);
         let hint = self.router.region_name(account.home);

@@ -3,11 +3,10 @@
 use std::sync::Arc;
 
 use kindred_core::account::access::Login;
-use kindred_core::cluster::version::ClusterVersion;
-use kindred_core::crypto::request_hash::{METHOD_REGISTER, register};
 use kindred_core::model::DirectoryEntry;
+use kindred_core::outcome::Outcome;
+use kindred_core::request_hash::{METHOD_REGISTER, register};
 use kindred_core::state_machine::command::Command;
-use kindred_core::state_machine::outcome::Outcome;
 use kindred_wire::convert;
 use kindred_wire::pb::account::v1 as pb;
 use kindred_wire::reason::Reason;
@@ -21,12 +20,10 @@ use crate::request::reply::{NonceResult, unexpected};
 use crate::request::submission::SignedRequest;
 use crate::routing::ShardRouter;
 use crate::routing::accounts::AccountRouter;
-use crate::routing::version_checks::VersionChecks;
 use crate::subsystems::Subsystems;
 
 pub(super) struct Registrar {
     router: Arc<ShardRouter>,
-    versions: Arc<VersionChecks>,
     accounts: Arc<AccountRouter>,
     proofs: Arc<Proofs>,
     claims: Claims,
@@ -37,7 +34,6 @@ impl Registrar {
     pub(super) fn new(shared: &Subsystems, reuses_deleted_ids: bool) -> Self {
         Self {
             router: shared.router.clone(),
-            versions: shared.versions.clone(),
             accounts: shared.accounts.clone(),
             proofs: shared.proofs.clone(),
             claims: Claims::new(shared, reuses_deleted_ids),
@@ -67,14 +63,7 @@ impl Registrar {
         let DirectoryEntry { claim, home, logins_revoked_wall_ms, .. } =
             self.claims.claim(&account, &request.home_region, &signed).await?;
 
-        // A first registration must not depend on the metadata shard, which confirms an earlier cluster version.
-        let may_be_revoked = logins_revoked_wall_ms > 0 || claim.deleted_version().is_some();
-        let checks_login = reported.age_now_ms() > 0
-            && match may_be_revoked {
-                true => self.versions.has_reached(ClusterVersion::ACCESS_REVOCATION).await?,
-                false => self.router.shards().cluster_version() >= ClusterVersion::ACCESS_REVOCATION,
-            };
-        let login = Login::new(if checks_login { reported.age_now_ms() } else { 0 }, logins_revoked_wall_ms);
+        let login = Login::new(reported.age_now_ms(), logins_revoked_wall_ms);
         let command = Command::Register { account: account.clone(), claim, home, device_key, device, login };
         let submission = signed.submission(command);
         // The claim is committed, so later failures must not report that the request had no effect.

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use kindred_core::id::{AccountId, RegionIndex};
+use kindred_core::outcome::Outcome;
 use kindred_core::state_machine::command::Command;
-use kindred_core::state_machine::outcome::Outcome;
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::convert;
 use kindred_wire::pb::account::v1 as pb;

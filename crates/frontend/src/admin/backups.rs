@@ -63,7 +63,6 @@ impl pb::backups_server::Backups for BackupsService {
     }
 
     async fn open_backup(&self, _: Request<pb::OpenBackupRequest>) -> Result<Response<pb::OpenBackupReply>, Status> {
-        self.versions.require(ClusterVersion::PER_SHARD_BACKUPS, "a per-shard backup").await?;
         self.node.open_backup().await.map(Response::new)
     }
 
@@ -71,7 +70,7 @@ impl pb::backups_server::Backups for BackupsService {
         &self,
         request: Request<pb::ReadBackupRequest>,
     ) -> Result<Response<pb::ReadBackupReply>, Status> {
-        self.check_source(&request.get_ref().node).await?;
+        check_source(&request.get_ref().node)?;
         self.node.read_backup(request.into_inner()).await.map(Response::new)
     }
 
@@ -79,7 +78,7 @@ impl pb::backups_server::Backups for BackupsService {
         &self,
         request: Request<pb::HoldBackupRequest>,
     ) -> Result<Response<pb::HoldBackupReply>, Status> {
-        self.check_source(&request.get_ref().node).await?;
+        check_source(&request.get_ref().node)?;
         self.node.hold_backup(request.into_inner()).await.map(Response::new)
     }
 
@@ -119,13 +118,12 @@ impl BackupsService {
         self.metadata.submit(operator, Command::Registry(RegistryStep::Archive(step))).await?;
         Ok(reply)
     }
+}
 
-    /// The call may become a frame to `node`, which an older release cannot decode (I25).
-    async fn check_source(&self, node: &str) -> Result<(), Failure> {
-        if !(1..=NODE_NAME_BYTES_MAX).contains(&node.len()) {
-            return Err(invalid("node").expecting("the node of a source that OpenBackup returned"));
-        }
-        self.versions.require(ClusterVersion::PER_SHARD_BACKUPS, "a per-shard backup").await
+fn check_source(node: &str) -> Result<(), Failure> {
+    match (1..=NODE_NAME_BYTES_MAX).contains(&node.len()) {
+        true => Ok(()),
+        false => Err(invalid("node").expecting("the node of a source that OpenBackup returned")),
     }
 }
 

@@ -4,16 +4,14 @@
 use std::sync::Arc;
 
 use futures::StreamExt as _;
-use kindred_core::account::bundle::Bundle;
-use kindred_core::cluster::features::Feature;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::{AccountId, ClaimId, RegionIndex, RequestId};
 use kindred_core::limits::{BUNDLE_BYTES_MAX, BUNDLE_RECORDS_MAX, COMPANION_LIMIT_MAX, INCARNATION_NUMBERS};
 use kindred_core::migration::account::MoveStep;
+use kindred_core::migration::bundle::Bundle;
 use kindred_core::model::{DirectoryState, Rejection};
+use kindred_core::outcome::Outcome;
 use kindred_core::state_machine::command::Command;
-use kindred_core::state_machine::key_types::has_p256_session;
-use kindred_core::state_machine::outcome::Outcome;
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::convert;
 use kindred_wire::convert::bundle::{decode_bundle, decode_history_piece};
@@ -76,7 +74,6 @@ impl Importer {
     /// Voids the id's logins until now, which includes those that the source had voided.
     async fn import_revocation(&self, revoked: &pb::RevokedLogins, operator: &str) -> Result<(), Failure> {
         let account = convert::account_id(&revoked.account, "revoked_logins.account")?;
-        self.versions.require(ClusterVersion::ACCESS_REVOCATION, "an id with void logins").await?;
         let shard = self.router.shards().map().directory(&account).ok_or_else(unexpected)?;
         let submission = cluster_submission(Command::RevokeUnclaimed { account: account.clone() });
         let home = match self.router.submit(shard, submission).await?.reply {
@@ -108,14 +105,7 @@ impl Importer {
         let bundle = decode_bundle(encoded, home)?;
         // Validate first: an unused claim would reserve the id permanently.
         bundle.check().map_err(invalid_bundle)?;
-        if has_p256_session(&bundle.account.sessions, &bundle.tombstones) {
-            self.versions.require_p256_if(true).await?;
-            self.versions.require_enabled(Feature::P256Keys, "an account with a P-256 key").await?;
-        }
-        let what = match bundle.required_version() >= ClusterVersion::WHOLE_ACCOUNTS {
-            true => "an account with void logins, a long history or a reused id",
-            false => "an account with a name, or with a session that joined or had a lifetime,",
-        };
+        let what = "an account with void logins, a long history or a reused id";
         self.versions.require(bundle.required_version(), what).await?;
         let account = bundle.account.id.clone();
         let claim = bundle.claim(&request, home);

@@ -8,11 +8,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::{StreamExt as _, TryStreamExt as _};
-use kindred_core::account::listing::{AccountPage, Selection};
 use kindred_core::cluster::slots::Slots;
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::{AccountId, RegionIndex, ShardId, Slot};
 use kindred_core::limits::{ACCOUNT_ID_BYTES_MAX, ACCOUNTS_SCANNED_MAX};
+use kindred_core::state_machine::query::listing::{AccountPage, Selection};
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::convert::raw;
 use kindred_wire::pb::admin::v1 as pb;
@@ -23,7 +22,6 @@ use tonic::{Request, Response, Status};
 
 use crate::request::reply::{invalid, unexpected};
 use crate::routing::ShardRouter;
-use crate::routing::version_checks::VersionChecks;
 use crate::subsystems::Subsystems;
 
 const PAGE_SIZE_DEFAULT: usize = 100;
@@ -42,7 +40,6 @@ struct Merged {
 
 pub(crate) struct AccountsService {
     router: Arc<ShardRouter>,
-    versions: Arc<VersionChecks>,
 }
 
 #[tonic::async_trait]
@@ -57,7 +54,7 @@ impl pb::accounts_server::Accounts for AccountsService {
 
 impl AccountsService {
     pub(crate) fn new(shared: &Subsystems) -> Self {
-        Self { router: shared.router.clone(), versions: shared.versions.clone() }
+        Self { router: shared.router.clone() }
     }
 
     async fn account_page(&self, request: pb::ListAccountsRequest) -> Result<pb::ListAccountsReply, Failure> {
@@ -70,7 +67,6 @@ impl AccountsService {
         };
         let region =
             (!request.region.is_empty()).then(|| self.router.known_region(&request.region, "region")).transpose()?;
-        self.versions.require(ClusterVersion::ACCOUNT_LISTING, "listing accounts").await?;
         let map = self.router.shards().map();
         let shards = map.shards().into_iter().filter_map(|(shard, home)| Some((shard, home?, map.slots(shard))));
         let shards = shards.filter(|(_, home, slots)| !slots.is_empty() && region.is_none_or(|only| only == *home));

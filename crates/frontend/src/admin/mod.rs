@@ -17,8 +17,8 @@ mod upgrade;
 
 use std::sync::Arc;
 
+use kindred_core::outcome::Outcome;
 use kindred_core::state_machine::command::Command;
-use kindred_core::state_machine::outcome::Outcome;
 use kindred_wire::caller::Caller;
 use kindred_wire::convert;
 use kindred_wire::pb::admin::v1 as pb;

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use kindred_core::cluster::membership::{LEADER_LAG_MAX, ShardStatus};
 use kindred_core::cluster::registry::{DesiredState, NodeState, Policy, RegistryStep, Survival};
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::ShardId;
 use kindred_core::limits::{NODE_NAME_BYTES_MAX, VOTERS_MAX};
 use kindred_core::state_machine::command::Command;
@@ -17,18 +16,16 @@ use kindred_wire::status::Failure;
 use crate::request::reply::invalid;
 use crate::routing::ShardRouter;
 use crate::routing::metadata::Metadata;
-use crate::routing::version_checks::VersionChecks;
 use crate::subsystems::Subsystems;
 
 pub(super) struct NodeAdmin {
     router: Arc<ShardRouter>,
     metadata: Arc<Metadata>,
-    versions: Arc<VersionChecks>,
 }
 
 impl NodeAdmin {
     pub(super) fn new(shared: &Subsystems) -> Self {
-        Self { router: shared.router.clone(), metadata: shared.metadata.clone(), versions: shared.versions.clone() }
+        Self { router: shared.router.clone(), metadata: shared.metadata.clone() }
     }
 
     pub(super) async fn set_state(&self, operator: &str, request: pb::SetNodeStateRequest) -> Result<(), Failure> {
@@ -79,9 +76,6 @@ impl NodeAdmin {
         let counts = Policy::VOTER_COUNTS;
         let voters = counts.into_iter().find(|count| u32::from(*count) == request.voters);
         let voters = voters.ok_or_else(|| invalid("voters").expecting(one_of(counts)))?;
-        if voters == 1 {
-            self.versions.require(ClusterVersion::SINGLE_VOTER, "a policy with one voter").await?;
-        }
         let step = RegistryStep::Policy { region, policy: Policy { survives, voters } };
         self.metadata.submit(operator, Command::Registry(step)).await
     }

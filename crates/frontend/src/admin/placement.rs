@@ -5,11 +5,9 @@ use std::sync::Arc;
 
 use kindred_core::cluster::assignment::{Assignment, ReplicaPolicy};
 use kindred_core::cluster::balance::{Cluster, NodeHealth, is_needed};
-use kindred_core::cluster::features::Feature;
 use kindred_core::cluster::membership::ShardStatus;
 use kindred_core::cluster::registry::{NodeState, Registry, RegistryStep};
 use kindred_core::cluster::shard_map::ShardMap;
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::ShardId;
 use kindred_core::limits::LEARNERS_MAX;
 use kindred_core::state_machine::command::Command;
@@ -23,13 +21,11 @@ use crate::request::principal::require_operator;
 use crate::request::reply::invalid;
 use crate::routing::ShardRouter;
 use crate::routing::metadata::Metadata;
-use crate::routing::version_checks::VersionChecks;
 use crate::subsystems::Subsystems;
 
 pub(crate) struct PlacementService {
     router: Arc<ShardRouter>,
     metadata: Arc<Metadata>,
-    versions: Arc<VersionChecks>,
     slot_migrations: SlotMigrations,
 }
 
@@ -38,7 +34,6 @@ impl PlacementService {
         Self {
             router: shared.router.clone(),
             metadata: shared.metadata.clone(),
-            versions: shared.versions.clone(),
             slot_migrations: SlotMigrations::new(shared),
         }
     }
@@ -57,8 +52,6 @@ impl placement_server::Placement for PlacementService {
             u8::try_from(count).ok().filter(|count| *count <= LEARNERS_MAX).ok_or_else(|| invalid("learners"))
         });
         let policy = ReplicaPolicy { learners: learners.transpose()?, is_confined: *is_confined };
-        self.versions.require(ClusterVersion::PARTIAL_PLACEMENT, "a replica policy").await?;
-        self.versions.require_enabled(Feature::AutomaticPlacement, "a replica policy").await?;
         self.metadata.submit(&operator, Command::Registry(RegistryStep::ReplicaPolicy { region, policy })).await?;
         Ok(Response::new(pb::SetReplicaPolicyReply {}))
     }

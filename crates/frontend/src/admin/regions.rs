@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use kindred_core::cluster::new_region::{self, is_valid_name};
 use kindred_core::cluster::shard_map::ReshardError;
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::limits::NODE_NAME_BYTES_MAX;
 use kindred_core::migration::slots::SlotMigrationStep;
 use kindred_core::state_machine::command::Command;
@@ -18,7 +17,6 @@ use crate::request::reply::invalid;
 use crate::request::submission::cluster_submission;
 use crate::routing::ShardRouter;
 use crate::routing::metadata::Metadata;
-use crate::routing::version_checks::VersionChecks;
 use crate::subsystems::Subsystems;
 
 const BUSY_RETRY_MS: u64 = 1_000;
@@ -26,12 +24,11 @@ const BUSY_RETRY_MS: u64 = 1_000;
 pub(crate) struct RegionsService {
     router: Arc<ShardRouter>,
     metadata: Arc<Metadata>,
-    versions: Arc<VersionChecks>,
 }
 
 impl RegionsService {
     pub(crate) fn new(shared: &Subsystems) -> Self {
-        Self { router: shared.router.clone(), metadata: shared.metadata.clone(), versions: shared.versions.clone() }
+        Self { router: shared.router.clone(), metadata: shared.metadata.clone() }
     }
 
     async fn add(&self, name: &str) -> Result<(), Failure> {
@@ -43,7 +40,6 @@ impl RegionsService {
         if map.region_names().any(|known| known == name) {
             return Ok(());
         }
-        self.versions.require(ClusterVersion::ADDED_REGIONS, "adding a region").await?;
         if !self.router.shards().any_node_has_key(name) {
             let why = format!(
                 "no running member has a key-encryption key for {name}; add one with `kindred keys add`, give the \

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use kindred_core::cluster::shard_map::{FIRST_EPOCH, ShardMap, SlotMigration};
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::ShardId;
 use kindred_core::migration::slots::SlotMigrationStep;
 use kindred_core::model::Rejection;
@@ -17,7 +16,6 @@ use crate::request::reply::invalid;
 use crate::request::submission::cluster_submission;
 use crate::routing::ShardRouter;
 use crate::routing::metadata::Metadata;
-use crate::routing::version_checks::VersionChecks;
 use crate::subsystems::Subsystems;
 
 /// A bootstrap changes the map twice, and an abort that loses to such a change starts over.
@@ -26,12 +24,11 @@ const ATTEMPTS_MAX: usize = 4;
 pub(super) struct SlotMigrations {
     router: Arc<ShardRouter>,
     metadata: Arc<Metadata>,
-    versions: Arc<VersionChecks>,
 }
 
 impl SlotMigrations {
     pub(super) fn new(shared: &Subsystems) -> Self {
-        Self { router: shared.router.clone(), metadata: shared.metadata.clone(), versions: shared.versions.clone() }
+        Self { router: shared.router.clone(), metadata: shared.metadata.clone() }
     }
 
     pub(super) async fn start(&self, request: pb::MoveSlotsRequest) -> Result<(), Failure> {
@@ -53,9 +50,6 @@ impl SlotMigrations {
             let shards = map.shards().into_iter().map(|(id, _)| id).filter(|id| !map.slots(*id).is_empty());
             invalid("shard").with("why", error.to_string()).expecting(one_of(shards))
         })?;
-        if next.is_directory_partitioned() {
-            self.versions.require(ClusterVersion::PARTITIONED_DIRECTORY, "a split of the account directory").await?;
-        }
         let command = Command::Transfer(SlotMigrationStep::Decide(Box::new(next)));
         let submission = cluster_submission(command);
         match self.router.submit(self.metadata.shard()?, submission).await?.reply {
@@ -70,7 +64,6 @@ impl SlotMigrations {
     /// Aborts the migration that was in progress in the map of `map_epoch`. It needs a quorum of the source and of the
     /// metadata shard, but not of the destination. Succeeds if the migration has already ended, so a retry is safe.
     pub(super) async fn abort(&self, map_epoch: u64) -> Result<(), Failure> {
-        self.versions.require(ClusterVersion::SLOT_MIGRATION_ABORT, "aborting a slot migration").await?;
         let metadata = self.metadata.shard()?;
         let refused = |why: &str| invalid("map_epoch").with(WHY, why);
         for _ in 0..ATTEMPTS_MAX {

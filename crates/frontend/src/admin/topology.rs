@@ -154,8 +154,7 @@ impl Topology {
             shard: shard.0,
             region,
             placed,
-            // The first release's clients recognize the only metadata shard by its lack of slots.
-            slots: if map.directory == [*shard] { 0 } else { map.slots(*shard).count() },
+            slots: map.slots(*shard).count(),
             ..pb::ShardStanding::default()
         };
         let Some(status) = status else { return encoded };

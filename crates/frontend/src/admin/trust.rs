@@ -5,7 +5,6 @@ use std::sync::Arc;
 use http::uri::Authority;
 use kindred_core::cluster::registry::RegistryStep;
 use kindred_core::cluster::trust::{CertificateId, Machine, Refusal, Trust, TrustError, TrustStep};
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::Digest;
 use kindred_core::limits::{
     ADDRESS_BYTES_MAX, MACHINE_CERTIFICATE_BYTES_MAX, MACHINES_MAX, NODE_NAME_BYTES_MAX, REFUSAL_NOTE_BYTES_MAX,
@@ -24,7 +23,6 @@ use crate::request::principal::require_operator;
 use crate::request::reply::invalid;
 use crate::routing::ShardRouter;
 use crate::routing::metadata::Metadata;
-use crate::routing::version_checks::VersionChecks;
 use crate::subsystems::Subsystems;
 
 /// Turns the cause of a rejection into the failure of a field.
@@ -33,12 +31,11 @@ type Blame = fn(String) -> Failure;
 pub(crate) struct TrustService {
     router: Arc<ShardRouter>,
     metadata: Arc<Metadata>,
-    versions: Arc<VersionChecks>,
 }
 
 impl TrustService {
     pub(crate) fn new(shared: &Subsystems) -> Self {
-        Self { router: shared.router.clone(), metadata: shared.metadata.clone(), versions: shared.versions.clone() }
+        Self { router: shared.router.clone(), metadata: shared.metadata.clone() }
     }
 
     /// Fails if refusing `id` could not be undone, for which the caller needs a node and the metadata shard's quorum.
@@ -75,7 +72,6 @@ impl TrustService {
     }
 
     async fn submit(&self, operator: &str, step: TrustStep, blame: Blame) -> Result<(), Failure> {
-        self.versions.require(ClusterVersion::TRUST, "a change to machines or refused certificates").await?;
         match self.metadata.submit(operator, Command::Registry(RegistryStep::Trust(step.clone()))).await {
             Err(failure) if failure.is_invalid("command") => {}
             result => return result,

@@ -61,10 +61,7 @@ impl Upgrades {
         }
         let view = self.router.shards().local_view();
         let checked = check_members(&registry, &view);
-        let mut settings = checked.map_err(|blockers| invalid("cluster_version").with("why", blockers.join("; ")))?;
-        if is_at_first_version(&view) {
-            settings = settings.with(settings::UPGRADED_FROM, ClusterVersion::INITIAL);
-        }
+        let settings = checked.map_err(|blockers| invalid("cluster_version").with("why", blockers.join("; ")))?;
         let command = Command::Registry(RegistryStep::Finalize { version, settings });
         let submission = cluster_submission(command);
         let committed = self.router.submit(self.metadata.shard()?, submission).await?;
@@ -78,10 +75,6 @@ impl Upgrades {
     ) -> Result<(), Failure> {
         check_setting(&key, &value)?;
         let command = Command::Registry(RegistryStep::SetSetting { key, value });
-        if self.metadata.registry().await?.cluster_version < command.required_version() {
-            let why = "the cluster records this setting only after `kindred ctl upgrade finalize`";
-            return Err(invalid("key").with("why", why));
-        }
         self.metadata.submit(operator, command).await
     }
 }
@@ -90,9 +83,6 @@ impl Upgrades {
 fn listed_settings(registry: &Registry) -> Settings {
     let mut listed = registry.settings.clone();
     listed.0.remove(settings::RENEWAL_INTERVAL_CHANGED);
-    if registry.cluster_version < ClusterVersion::RENEWAL_INTERVAL {
-        return listed;
-    }
     listed.0.entry(settings::UNSCANNED_TICKETS.into()).or_insert_with(|| settings::IN_LOG.into());
     listed.with(settings::RENEWAL_INTERVAL, RenewalInterval::of(&registry.settings))
 }
@@ -117,11 +107,6 @@ fn check_setting(key: &str, value: &str) -> Result<(), Failure> {
     Err(invalid(field).with("why", why))
 }
 
-/// The registry cannot tell, because that of a new cluster is at the first version too until a node has raised it.
-fn is_at_first_version(view: &LocalView) -> bool {
-    view.nodes.values().all(|node| node.cluster_version == ClusterVersion::INITIAL)
-}
-
 /// Returns the settings to record if every member is ready for the latest cluster version, or else why one is not.
 fn check_members(registry: &Registry, view: &LocalView) -> Result<Settings, Vec<String>> {
     let registered = registry.nodes.iter().filter(|(_, record)| record.state != NodeState::Gone).map(|(name, _)| name);
@@ -136,10 +121,6 @@ fn check_members(registry: &Registry, view: &LocalView) -> Result<Settings, Vec<
             Some(node) if node.build.supports < ClusterVersion::LATEST => {
                 blockers.push(format!("node {name} supports only cluster version {}; upgrade it", node.build.supports));
             }
-            Some(node) if !node.settings.0.contains_key(settings::ENABLED_FEATURES) && is_at_first_version(view) => {
-                blockers.push(format!("node {name} runs 0.2.0, which would turn on every feature; upgrade it"));
-            }
-            // Version 1 stores no region names, so this is the only sign that all nodes have the order wrong.
             Some(node) if node.has_wrong_keys => blockers.push(format!(
                 "node {name} cannot decrypt the region keys; check its key file and the order of cluster.regions"
             )),
@@ -186,12 +167,11 @@ mod tests {
             ["a", "b", "c"].iter().fold(Registry::default(), |all, name| all.after(&announce(name)).unwrap());
         let nodes = connected.iter().cloned().map(|(name, build, issuer)| {
             let settings = Settings::default().with(settings::ISSUER, issuer).with("raft.heartbeat_ms", name);
-            let settings = if issuer == "0.2.0" { settings } else { settings.with(settings::ENABLED_FEATURES, "") };
             (
                 name.into(),
                 NodeInfo {
                     build,
-                    cluster_version: ClusterVersion::INITIAL,
+                    cluster_version: ClusterVersion::PREVIOUS,
                     settings,
                     is_short_of_disk: false,
                     is_crash_looping: false,
@@ -209,8 +189,8 @@ mod tests {
         let ready = check(&[("a", new(), "x"), ("b", new(), "x"), ("c", new(), "x")]);
         assert_eq!(ready, Ok(Settings::default().with(settings::ISSUER, "x")));
         assert_eq!(
-            check(&[("a", new(), "x"), ("b", Build::first_release(), "x")]).unwrap_err(),
-            ["node b supports only cluster version 1; upgrade it", "node c is unreachable; start or decommission it"]
+            check(&[("a", new(), "x"), ("b", Build { supports: ClusterVersion::PREVIOUS, ..new() }, "x")]).unwrap_err(),
+            ["node b supports only cluster version 4; upgrade it", "node c is unreachable; start or decommission it"]
         );
         assert_eq!(
             check(&[("a", new(), "x"), ("b", new(), "y"), ("c", new(), "x")]).unwrap_err(),
@@ -218,7 +198,5 @@ mod tests {
         );
         let blockers = check(&[("a", new(), "x"), ("b", new(), "x"), ("c", new(), "wrong keys")]).unwrap_err();
         assert!(blockers[0].starts_with("node c cannot decrypt"), "{blockers:?}");
-        let blockers = check(&[("a", new(), "x"), ("b", new(), "x"), ("c", new(), "0.2.0")]).unwrap_err();
-        assert!(blockers[0].starts_with("node c runs 0.2.0"), "{blockers:?}");
     }
 }

@@ -16,7 +16,6 @@ use kindred_admission::{
     Budgets, Call, Clock, CodeGuesses, Config, CreditIssuer, Delay, Flow, Gate, GuessCharge, LowPriorityQueue, Permit,
     Priority, RateLimit, Refusal, RefusalDelays, Scope,
 };
-use kindred_core::cluster::features::Feature;
 use kindred_core::code::Code;
 use kindred_core::crypto::canonical::{DeviceProof, proof_bytes};
 use kindred_core::crypto::signatures::SignedMessage;
@@ -24,8 +23,8 @@ use kindred_core::env::Env;
 use kindred_core::id::{AccountId, Digest, PublicKey, SessionId, ShardId};
 use kindred_core::model::{Ticket, TicketState};
 use kindred_core::mutant;
+use kindred_core::outcome::CommitResult;
 use kindred_core::state_machine::command::{Command, Submission};
-use kindred_core::state_machine::outcome::CommitResult;
 use kindred_core::state_machine::properties::Urgency;
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::{ShardError, Shards, may_linger};
@@ -141,8 +140,7 @@ impl Admission {
 
     /// `None` if no rate limit applies.
     fn budgets(&self) -> Option<&Budgets> {
-        let controls = self.controls.as_ref().filter(|_| self.shards.has_feature(Feature::RateLimits));
-        controls.map(|controls| &controls.budgets)
+        self.controls.as_ref().map(|controls| &controls.budgets)
     }
 
     /// Submits a command to a shard and measures its latency. No leader proposes it once the caller has given up.
@@ -160,7 +158,7 @@ impl Admission {
             Urgency::Routine | Urgency::Urgent | Urgency::Heartbeat => None,
         };
         let log_index = |result: &Result<CommitResult, ShardError>| result.as_ref().map_or(0, |done| done.log_index);
-        let may_linger = may_linger(&submission.envelope.command, self.shards.cluster_version());
+        let may_linger = may_linger(&submission.envelope.command);
         let started = Instant::now();
         let write = self.shards.submit(shard, submission);
         let result = controls.gate.measure_lingering(shard.0, may_linger, write, log_index).await;

@@ -8,11 +8,11 @@ use kindred_admission::limits::{LINE_HOLD_MAX, SHEDDABLE_WAIT_MAX};
 use kindred_admission::{
     AddressPrefix, Claim, ConnectionLoad, Credit, Delay, Flow, OpenKeys, Permit, Priority, Refusal, Scope,
 };
-use kindred_core::crypto::request_hash;
 use kindred_core::id::{PublicKey, TicketId};
 use kindred_core::limits::CODE_TICKET_TTL_MS;
 use kindred_core::mutant;
 use kindred_core::state_machine::command::{Command, Submission};
+use kindred_core::state_machine::signed_request;
 use kindred_wire::caller::{CLIENT_ADDRESS_METADATA, Caller};
 use kindred_wire::reason::Reason;
 use kindred_wire::status::Failure;
@@ -197,7 +197,7 @@ impl<'a> Place<'a> {
     /// False if the leader will open no ticket for this submission, because it lacks a nonce or a valid proof.
     async fn could_open(&self, submission: &Submission) -> bool {
         let Some(proof) = submission.proof.as_ref().filter(|proof| !proof.nonce.is_empty()) else { return false };
-        let signed = request_hash::of_command(&submission.envelope.command, submission.reference.as_deref());
+        let signed = signed_request::of_command(&submission.envelope.command, submission.reference.as_deref());
         let Some((method, arguments)) = signed else { return false };
         self.admission.is_chargeable(&self.applicant.device_key, proof, method, &arguments).await
     }

@@ -3,9 +3,9 @@
 
 use kindred_admission::{Priority, ScanKeys};
 use kindred_core::crypto::canonical::sha256;
-use kindred_core::crypto::request_hash::METHOD_SCAN;
 use kindred_core::id::{AccountId, Digest, PublicKey};
 use kindred_core::mutant;
+use kindred_core::request_hash::METHOD_SCAN;
 use kindred_wire::reason::Reason;
 use kindred_wire::status::Failure;
 

@@ -14,7 +14,6 @@ use std::sync::Arc;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use kindred_core::account::event_log::WebhookProgress;
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::env::Env;
 use kindred_wire::pb::events::v1 as pb;
 use kindred_wire::shards::Consistency;
@@ -27,7 +26,6 @@ use self::webhooks::StoredEndpoint;
 use crate::request::reply::invalid;
 use crate::routing::ShardRouter;
 use crate::routing::metadata::Metadata;
-use crate::routing::version_checks::VersionChecks;
 use crate::subsystems::Subsystems;
 
 /// How far a requested start may be ahead of this node's clock.
@@ -37,7 +35,6 @@ pub(crate) struct EventsService {
     env: Env,
     router: Arc<ShardRouter>,
     metadata: Arc<Metadata>,
-    versions: Arc<VersionChecks>,
 }
 
 #[tonic::async_trait]
@@ -49,7 +46,6 @@ impl pb::events_server::Events for EventsService {
         request: Request<pb::WatchEventsRequest>,
     ) -> Result<Response<Self::WatchEventsStream>, Status> {
         let pb::WatchEventsRequest { cursor, since_wall_ms } = request.into_inner();
-        self.check_version().await?;
         let cursor = match cursor.as_str() {
             "" => self.cursor_at(since_wall_ms.unwrap_or_else(|| self.env.clock.wall_ms()))?,
             text => Cursor::parse(text, self.router.shards())?,
@@ -66,7 +62,6 @@ impl pb::events_server::Events for EventsService {
         &self,
         _: Request<pb::ListWebhooksRequest>,
     ) -> Result<Response<pb::ListWebhooksReply>, Status> {
-        self.check_version().await?;
         let all = self.metadata.webhooks(Consistency::Linearizable).await?;
         let age_ms = |wall_ms| if wall_ms == 0 { 0 } else { self.env.clock.wall_ms().saturating_sub(wall_ms) };
         let status = |(name, progress): (String, WebhookProgress)| pb::WebhookStatus {
@@ -85,7 +80,6 @@ impl pb::events_server::Events for EventsService {
         request: Request<pb::ReplayWebhookRequest>,
     ) -> Result<Response<pb::ReplayWebhookReply>, Status> {
         let pb::ReplayWebhookRequest { name, since_wall_ms } = request.into_inner();
-        self.check_version().await?;
         self.endpoint(&name).replay(&self.cursor_at(since_wall_ms)?, since_wall_ms).await?;
         Ok(Response::new(pb::ReplayWebhookReply {}))
     }
@@ -95,7 +89,6 @@ impl pb::events_server::Events for EventsService {
         request: Request<pb::ListRefusedEventsRequest>,
     ) -> Result<Response<pb::ListRefusedEventsReply>, Status> {
         let pb::ListRefusedEventsRequest { name, after } = request.into_inner();
-        self.versions.require(ClusterVersion::HELD_EVENTS, "the list of refused events").await?;
         Ok(Response::new(self.endpoint(&name).refused(after).await?))
     }
 
@@ -104,7 +97,6 @@ impl pb::events_server::Events for EventsService {
         request: Request<pb::ResolveRefusedEventsRequest>,
     ) -> Result<Response<pb::ResolveRefusedEventsReply>, Status> {
         let request = request.into_inner();
-        self.versions.require(ClusterVersion::HELD_EVENTS, "the list of refused events").await?;
         let count = self.endpoint(&request.name).resolve(&request).await?;
         Ok(Response::new(pb::ResolveRefusedEventsReply { count }))
     }
@@ -112,16 +104,7 @@ impl pb::events_server::Events for EventsService {
 
 impl EventsService {
     pub(crate) fn new(shared: &Subsystems) -> Self {
-        Self {
-            env: shared.env.clone(),
-            router: shared.router.clone(),
-            metadata: shared.metadata.clone(),
-            versions: shared.versions.clone(),
-        }
-    }
-
-    async fn check_version(&self) -> Result<(), Failure> {
-        self.versions.require(ClusterVersion::EVENTS, "the event log").await
+        Self { env: shared.env.clone(), router: shared.router.clone(), metadata: shared.metadata.clone() }
     }
 
     fn cursor_at(&self, since_wall_ms: u64) -> Result<Cursor, Failure> {

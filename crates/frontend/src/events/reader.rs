@@ -12,7 +12,7 @@ use kindred_core::disaster_recovery::incarnation;
 use kindred_core::env::Env;
 use kindred_core::id::ShardId;
 use kindred_core::mutant;
-use kindred_core::state_machine::outcome::Aggregate;
+use kindred_core::outcome::Aggregate;
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::pb::events::v1::Event;
 use kindred_wire::shards::{Consistency, ReadResult};

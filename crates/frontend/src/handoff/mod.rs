@@ -19,12 +19,11 @@ mod watch;
 
 use std::sync::Arc;
 
-use kindred_core::cluster::version::ClusterVersion;
-use kindred_core::handoff::query::Selector;
-use kindred_core::handoff::request_hash::{METHOD_ACK, METHOD_HEARTBEAT, METHOD_RESUME};
-use kindred_core::handoff::{HandoffStep, Report, Side, request_hash};
+use kindred_core::handoff::request_hash::{self, METHOD_ACK, METHOD_HEARTBEAT, METHOD_RESUME};
+use kindred_core::handoff::{HandoffStep, Report, Side};
 use kindred_core::id::SessionId;
 use kindred_core::state_machine::command::Command;
+use kindred_core::state_machine::query::handoffs::Selector;
 use kindred_wire::convert;
 use kindred_wire::convert::handoff::{decode_manifest, decode_timeouts};
 use kindred_wire::pb::handoff::v1 as pb;
@@ -38,13 +37,11 @@ use self::reports::ReportWriter;
 use self::watch::HandoffWatcher;
 use crate::request::reply::{NonceResult, invalid, reply};
 use crate::routing::accounts::AccountRouter;
-use crate::routing::version_checks::VersionChecks;
 use crate::subsystems::Subsystems;
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
 pub(crate) struct HandoffService {
-    versions: Arc<VersionChecks>,
     accounts: Arc<AccountRouter>,
     reader: Reader,
     watcher: Arc<HandoffWatcher>,
@@ -112,7 +109,6 @@ impl pb::handoff_server::Handoff for HandoffService {
         let pb::WatchHandoffRequest { proof, companion, home_region } = request.into_inner();
         let caller = Caller::decode(proof, home_region)?;
         let companion = companion_id(&companion)?;
-        self.check_version().await?;
         reply(self.watcher.clone().watch(caller, companion).await)
     }
 }
@@ -122,7 +118,6 @@ impl HandoffService {
         let buffer = Arc::default();
         let writer = Arc::new(ReportWriter::new(shared, &buffer));
         Self {
-            versions: shared.versions.clone(),
             accounts: shared.accounts.clone(),
             reader: Reader::new(shared, &buffer),
             watcher: Arc::new(HandoffWatcher::new(shared, &buffer, &writer)),
@@ -135,7 +130,6 @@ impl HandoffService {
         if let Some(field) = step.invalid_field() {
             return Err(invalid(field));
         }
-        self.check_version().await?;
         let (method, arguments) = request_hash::of_step(&caller.account, &companion, &step);
         let submission =
             caller.signed.submission(Command::Handoff { account: caller.account.clone(), companion, step });
@@ -155,7 +149,6 @@ impl HandoffService {
         attempt: u64,
         chunks: u32,
     ) -> NonceResult<HandoffStatus> {
-        self.check_version().await?;
         let arguments = request_hash::progress(&caller.account, &companion, attempt, chunks);
         let call = Call { caller, method, arguments, selector: Selector::To(companion) };
         let (mut reading, nonce) = self.reader.authenticate(&call).await?;
@@ -182,7 +175,6 @@ impl HandoffService {
     }
 
     async fn resume(&self, caller: Caller) -> NonceResult<pb::ResumeHandoffsReply> {
-        self.check_version().await?;
         let arguments = request_hash::of_session(&caller.account, &caller.session);
         let session = caller.session;
         let call = Call { caller, method: METHOD_RESUME, arguments, selector: Selector::OpenFor(session) };
@@ -196,10 +188,6 @@ impl HandoffService {
         let reading = self.writer.confirm_stalls(&call, reading).await;
         let handoffs = reading.stored.iter().map(|handoff| reading.status(&handoff.companion));
         Ok((pb::ResumeHandoffsReply { handoffs: handoffs.collect::<Result<_, _>>()? }, nonce))
-    }
-
-    async fn check_version(&self) -> Result<(), Failure> {
-        self.versions.require(ClusterVersion::HANDOFFS, "history handoff").await
     }
 }
 

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use kindred_core::handoff::query::{HandoffsAnswer, Selector};
 use kindred_core::handoff::{Handoff, Report};
 use kindred_core::id::{AccountId, Digest, RegionIndex, SessionId, ShardId};
 use kindred_core::model::{Account, Session};
+use kindred_core::state_machine::query::handoffs::{HandoffsAnswer, Selector};
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::nonce;
 use kindred_wire::pb::session::v1::DeviceProof;

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kindred_core::env::Env;
-use kindred_core::handoff::query::Selector;
 use kindred_core::handoff::{Handoff, Report, Side};
 use kindred_core::id::{RegionIndex, ShardId};
 use kindred_core::state_machine::command::{Command, Submission};
+use kindred_core::state_machine::query::handoffs::Selector;
 use kindred_wire::shards::ShardError;
 use kindred_wire::status::Failure;
 

@@ -1,7 +1,7 @@
 //! Describes a companion's handoff to an operator.
 
-use kindred_core::handoff::query::{HandoffsAnswer, Selector};
 use kindred_core::id::{AccountId, SessionId};
+use kindred_core::state_machine::query::handoffs::{HandoffsAnswer, Selector};
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::pb::handoff::v1::{HandoffStatus, Party, State};
 use kindred_wire::pb::status::v1::HandoffSummary;

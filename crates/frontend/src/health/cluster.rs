@@ -170,8 +170,6 @@ impl ClusterHealth {
         let asked = Some(Period { from_ms: period.start, to_ms: period.end });
         let request = HealthRequest { period: asked, wants_baseline: true, wants_faults: true, ..Default::default() };
         let (mut replies, mut nodes_missing) = self.ask_all(request).await;
-        // Release 0.2.0 has no history, and is recognized by its lack of a baseline.
-        nodes_missing.extend(replies.extract_if(.., |_, reply| reply.baseline.is_none()).map(|(node, _)| node));
         let mut nodes: BTreeSet<_> = replies.keys().cloned().collect();
         let baseline = merge_baselines(replies.values_mut().filter_map(|it| it.baseline.take()).map(Baseline::from));
         let current = merge_faults(replies.values_mut());

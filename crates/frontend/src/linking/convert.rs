@@ -2,10 +2,10 @@
 
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::limits::CODE_TRIES_MAX;
-use kindred_core::linking::terms::StepUp;
 use kindred_core::linking::{
     Event, Incident, LinkingError, LinkingPolicy, Plan, Rollout, RolloutAction, RolloutState, Stage,
 };
+use kindred_core::model::StepUp;
 use kindred_wire::expected::one_of;
 use kindred_wire::pb::admin::v1 as pb;
 use kindred_wire::reason::Reason;

@@ -11,9 +11,7 @@ mod progress;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kindred_core::cluster::features::Feature;
 use kindred_core::cluster::registry::RegistryStep;
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::env::Env;
 use kindred_core::id::RequestId;
 use kindred_core::linking::limits::INCIDENT_TICKETS_PER_SECOND_DEFAULT;
@@ -35,7 +33,6 @@ use crate::health::cluster::ClusterHealth;
 use crate::request::principal::require_operator;
 use crate::routing::ShardRouter;
 use crate::routing::metadata::Metadata;
-use crate::routing::version_checks::VersionChecks;
 use crate::subsystems::Subsystems;
 
 /// How long GetLinking waits for the metadata shard before it answers from an older copy.
@@ -45,7 +42,6 @@ pub(crate) struct LinkingService {
     env: Env,
     router: Arc<ShardRouter>,
     metadata: Arc<Metadata>,
-    versions: Arc<VersionChecks>,
     health: Arc<ClusterHealth>,
 }
 
@@ -122,7 +118,6 @@ impl pb::linking_server::Linking for LinkingService {
         let operator = require_operator(request.extensions())?;
         let pb::UpdateIncidentRequest { request_id: request, id, message } = request.into_inner();
         let step = LinkingStep::UpdateIncident { request: decode_request_id(&request)?, id, message };
-        self.versions.require(ClusterVersion::INCIDENT_UPDATES, "posting an update to an incident").await?;
         let linking = self.commit_step(&operator, step).await?;
         let incident = linking.incidents.iter().find(|incident| incident.id == id);
         Ok(Response::new(pb::UpdateIncidentReply {
@@ -155,7 +150,6 @@ impl LinkingService {
             env: shared.env.clone(),
             router: shared.router.clone(),
             metadata: shared.metadata.clone(),
-            versions: shared.versions.clone(),
             health: shared.health.clone(),
         }
     }
@@ -169,7 +163,6 @@ impl LinkingService {
         let request =
             if is_anonymous_dry_run { self.router.random_request_id() } else { decode_request_id(&request_id)? };
         let plan = decode_plan(plan, &self.router.shards().map()).map_err(refusal)?;
-        self.versions.require_enabled(Feature::LinkingPolicies, "a rollout").await?;
         let step = LinkingStep::Start { request, plan: Box::new(plan) };
         let linking = if dry_run {
             self.preview_step(operator, &step).await?.1
@@ -183,7 +176,6 @@ impl LinkingService {
 
     /// Applies an operator's step to a copy of the current state. Returns the state before and after.
     async fn preview_step(&self, operator: &str, step: &LinkingStep) -> Result<(Linking, Linking), Failure> {
-        self.versions.require(ClusterVersion::LINKING_POLICY, "changing rollouts and incidents").await?;
         let (before, now_ms) = self.metadata.linking(Consistency::Linearizable).await?;
         let context = StepContext { operator: Some(operator), now_ms, wall_ms: self.env.clock.wall_ms() };
         let after = before.after(step, &context).map_err(refusal)?;

@@ -10,9 +10,9 @@ use kindred_core::id::{AccountId, SessionId};
 use kindred_core::limits::ENVELOPE_BYTES_MAX;
 use kindred_core::model::{Receipt, Ticket, TicketOutcome, TicketState};
 use kindred_core::mutant;
+use kindred_core::outcome::Outcome;
 use kindred_core::state_machine::apply::link_command;
 use kindred_core::state_machine::command::Command;
-use kindred_core::state_machine::outcome::Outcome;
 use kindred_wire::convert;
 use kindred_wire::pb::pairing::v1 as pb;
 use kindred_wire::reason::Reason;
@@ -28,7 +28,6 @@ use crate::metrics;
 use crate::request::reply::{NonceResult, invalid, unexpected};
 use crate::request::submission::SignedRequest;
 use crate::routing::accounts::AccountRouter;
-use crate::routing::version_checks::VersionChecks;
 use crate::subsystems::Subsystems;
 
 /// The failpoint reached after a ticket is approved and before the new session is committed.
@@ -45,7 +44,6 @@ pub(super) struct ApprovalSaga {
     env: Env,
     failpoints: Arc<dyn FailpointHook>,
     accounts: Arc<AccountRouter>,
-    versions: Arc<VersionChecks>,
     monitor: Arc<Monitor>,
     tickets: Tickets,
     pub(super) annotator: Annotator,
@@ -58,7 +56,6 @@ impl ApprovalSaga {
             env: shared.env.clone(),
             failpoints: shared.failpoints.clone(),
             accounts: shared.accounts.clone(),
-            versions: shared.versions.clone(),
             monitor: shared.monitor.clone(),
             tickets: Tickets::new(shared),
             annotator: Annotator::new(shared),
@@ -91,7 +88,7 @@ impl ApprovalSaga {
             return Err(Failure::new(Reason::ApprovalInvalid));
         }
         let number = convert::decode_match_number(&request.number)?;
-        let session_lifetime_ms = self.versions.check_lifetime(session_lifetime_ms).await?;
+        let session_lifetime_ms = convert::decode_lifetime(session_lifetime_ms)?;
         let envelope = request.envelope.to_vec();
         let command = Command::Approve { ticket: id, approval, envelope, number, session_lifetime_ms };
         let (ticket, committed) = self.tickets.submit_step(&id, signed.submission(command)).await?;

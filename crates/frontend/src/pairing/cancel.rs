@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
-use kindred_core::crypto::request_hash;
-use kindred_core::crypto::request_hash::METHOD_CANCEL;
 use kindred_core::id::{RequestId, TicketId};
 use kindred_core::model::{Scan, Ticket, TicketState};
+use kindred_core::outcome::Outcome;
+use kindred_core::request_hash::{self, METHOD_CANCEL};
 use kindred_core::state_machine::command::{Command, Decision, Invocation, Principal};
-use kindred_core::state_machine::outcome::Outcome;
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::convert;
 use kindred_wire::pb::pairing::v1 as pb;

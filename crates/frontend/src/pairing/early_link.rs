@@ -5,11 +5,10 @@
 
 use std::sync::Arc;
 
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::{AccountId, TicketId};
 use kindred_core::model::{Receipt, TicketOutcome, TicketState};
 use kindred_core::mutant;
-use kindred_core::state_machine::outcome::Aggregate;
+use kindred_core::outcome::Aggregate;
 use kindred_core::state_machine::query::{Answer, Query, TicketAnswer};
 use kindred_wire::shards::BoxFuture;
 
@@ -23,9 +22,6 @@ const POLL_INTERVAL_MS: u64 = 1_000;
 /// pending after any other outcome and while the account cannot be read, so the caller must also follow the ticket.
 pub(super) fn follow(router: &Arc<ShardRouter>, read: &TicketRead) -> Option<BoxFuture<'static, TicketRead>> {
     let account = read.answer.ticket.awaited_regional_account()?.clone();
-    if router.shards().cluster_version() < ClusterVersion::DEFERRED_SETTLEMENT {
-        return None;
-    }
     let router = router.clone();
     let mut read = TicketRead { answer: read.answer.clone(), ..*read };
     Some(Box::pin(async move {

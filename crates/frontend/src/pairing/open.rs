@@ -2,13 +2,10 @@
 
 use std::sync::Arc;
 
-use kindred_core::cluster::features::Feature;
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::{PublicKey, Slot, TicketId};
 use kindred_core::limits::ACCOUNT_ID_BYTES_MAX;
 use kindred_core::linking::PolicyRefusal;
-use kindred_core::linking::terms::{StepUp, TicketTerms};
-use kindred_core::model::{Device, Method, RequesterContext};
+use kindred_core::model::{Device, Method, RequesterContext, StepUp, TicketTerms};
 use kindred_core::mutant;
 use kindred_core::state_machine::command::Command;
 use kindred_wire::convert;
@@ -66,22 +63,17 @@ impl Opener {
         let (proof, key) = convert::decode_proof(request.proof)?;
         let device_key = convert::device_key(&request.device_key, "device_key")?;
         let mut requester = convert::decode_requester(request.requester)?;
-        if location.is_some() {
-            // An older leader would verify the proof against the gateway's location and report it as invalid.
-            self.versions.require(ClusterVersion::GATEWAY_LOCATION, "linking through a public gateway").await?;
-        }
         let is_located = location.as_ref().is_some_and(|location| !location.is_empty());
         let signed_location = location.map(|location| std::mem::replace(&mut requester.location, location));
         if proof.account.is_some() || proof.session.is_some() || key != device_key {
             return Err(Failure::new(Reason::ProofInvalid));
         }
-        self.versions.check_new_key(&device_key).await?;
         self.versions.require_policy_known()?;
         // The slot is derived from the device key, so a retry through any frontend in the region finds the same ticket.
         let slot = Slot::of(device_key.as_bytes());
         let id = TicketId::compose(self.router.shards().region(), slot, &device_key, &proof.request);
-        let method = self.method(request.method, &request.account).await?;
-        let session_lifetime_ms = self.versions.check_lifetime(request.session_lifetime_ms).await?;
+        let method = decode_method(request.method, &request.account)?;
+        let session_lifetime_ms = convert::decode_lifetime(request.session_lifetime_ms)?;
         let applicant = Applicant { origin, ticket: id, device_key };
         let place = Place::admit(&self.admission, &applicant, &requester.device.app_version).await;
         mutant!(let (place, refusal) = crate::mutants::ignore_refusal(place, &self.admission, &applicant));
@@ -91,8 +83,7 @@ impl Opener {
         let terms = self.ticket_terms(new).await?;
         let version = terms.as_ref().map(|terms| terms.policy_version);
         let refuse = |failure| self.annotator.annotate_for(failure, version, id.region());
-        let stores_context = self.router.shards().cluster_version() >= ClusterVersion::REQUESTER_CONTEXT;
-        let context = (stores_context && context != RequesterContext::default()).then(|| Box::new(context));
+        let context = (context != RequesterContext::default()).then(|| Box::new(context));
         // The leader fills in the region's ticket key and the code's digest.
         let command = Command::Open {
             ticket: id,
@@ -134,25 +125,9 @@ impl Opener {
         Ok((reply, committed.nonce))
     }
 
-    async fn method(&self, method: i32, account: &[u8]) -> Result<Method, Failure> {
-        let method = convert::decode_method(method, account).map_err(|error| match error.0 {
-            "account" => Failure::from(error)
-                .expecting(format!("at most {ACCOUNT_ID_BYTES_MAX} bytes for a code, and none for QR")),
-            _ => error.into(),
-        })?;
-        if method == Method::UnboundCode {
-            self.versions.require(ClusterVersion::UNBOUND_CODES, "a typed code without an account").await?;
-        }
-        Ok(method)
-    }
-
-    /// The terms of a new ticket; `None` at cluster version 1, and until linking policies are enabled.
+    /// `None` for the retry of a request whose stored ticket has no terms.
     async fn ticket_terms(&self, new: NewTicket<'_>) -> Result<Option<TicketTerms>, Failure> {
-        let shards = self.router.shards();
-        if shards.cluster_version() < ClusterVersion::LINKING_POLICY || !shards.has_feature(Feature::LinkingPolicies) {
-            return Ok(None);
-        }
-        let registry = shards.registry();
+        let registry = self.router.shards().registry();
         let (policy, trial) = registry.linking.assign(new.id.region(), new.device, new.device_key);
         match policy.terms(new.method, new.device, trial) {
             Ok(terms) if terms.step_up == StepUp::DifferentContext && !new.is_located => {
@@ -182,4 +157,13 @@ fn policy_failure(refusal: &PolicyRefusal) -> Failure {
             Failure::new(Reason::CallerNotAllowed).with("allowed_methods", allowed).with(WHY, why)
         }
     }
+}
+
+fn decode_method(method: i32, account: &[u8]) -> Result<Method, Failure> {
+    convert::decode_method(method, account).map_err(|error| match error.0 {
+        "account" => {
+            Failure::from(error).expecting(format!("at most {ACCOUNT_ID_BYTES_MAX} bytes for a code, and none for QR"))
+        }
+        _ => error.into(),
+    })
 }

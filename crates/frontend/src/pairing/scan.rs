@@ -3,15 +3,14 @@
 use std::sync::Arc;
 
 use kindred_core::account::permissions::{self, Action};
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::code::Code;
 use kindred_core::crypto::canonical::REF_LEN;
-use kindred_core::crypto::request_hash::{METHOD_SCAN, scan, scan_code};
 use kindred_core::env::Env;
 use kindred_core::id::{Digest, RegionIndex, TicketId};
 use kindred_core::model::{Account, Rejection, Role, Scan, Ticket};
+use kindred_core::outcome::CommitResult;
+use kindred_core::request_hash::{METHOD_SCAN, scan, scan_code};
 use kindred_core::state_machine::command::{Command, Submission};
-use kindred_core::state_machine::outcome::CommitResult;
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::convert;
 use kindred_wire::pb::pairing::v1 as pb;
@@ -30,7 +29,6 @@ use crate::request::reply::{NonceResult, invalid, saturating_u32, unexpected};
 use crate::request::submission::SignedRequest;
 use crate::routing::ShardRouter;
 use crate::routing::accounts::AccountRouter;
-use crate::routing::version_checks::VersionChecks;
 use crate::subsystems::Subsystems;
 
 /// How long after an account migration the former home region is searched for a code. It covers a ticket's lifetime
@@ -81,7 +79,6 @@ pub(super) struct Scanner {
     proofs: Arc<Proofs>,
     admission: Arc<Admission>,
     tickets: Tickets,
-    versions: Arc<VersionChecks>,
 }
 
 impl Scanner {
@@ -93,7 +90,6 @@ impl Scanner {
             proofs: shared.proofs.clone(),
             admission: shared.admission.clone(),
             tickets: Tickets::new(shared),
-            versions: shared.versions.clone(),
         }
     }
 
@@ -139,8 +135,7 @@ impl Scanner {
             return Err(refuse(Failure::from(&rejection).with(WHY, QUARANTINE_ADVICE)));
         }
         // Only a QR ticket with terms compares locations.
-        let compares_locations = matches!(input, ScanInput::Reference(..))
-            && self.router.shards().cluster_version() >= ClusterVersion::LINKING_POLICY;
+        let compares_locations = matches!(input, ScanInput::Reference(..));
         let scan = Scan {
             account,
             home,
@@ -233,11 +228,6 @@ impl Scanner {
         home: RegionIndex,
         code: &Code,
     ) -> Result<Option<TicketId>, Failure> {
-        if self.router.shards().cluster_version() < ClusterVersion::LINKING_POLICY {
-            // A node that has not read the cluster version yet must not call a right code wrong.
-            self.versions.require_policy_known()?;
-            return Ok(None);
-        }
         let now_ms = self.env.clock.wall_ms();
         let last_move = account.migration.last_move.as_ref();
         let recent_move = last_move.filter(|moved| now_ms.saturating_sub(moved.wall_ms) < FORMER_HOME_SEARCHED_MS);
@@ -254,7 +244,7 @@ impl Scanner {
     }
 
     /// Finds the account's latest CODE ticket, whatever its state. A code that is not indexed is checked against it:
-    /// either the ticket was opened at cluster version 1, or the code is wrong and uses one of its attempts.
+    /// either the ticket has no terms, or the code is wrong and uses one of its attempts.
     async fn latest_code_ticket(&self, scan: &Scan) -> Result<TicketId, Failure> {
         let shard = self.router.account_shard(scan.home, &scan.account)?;
         let query = Query::Code(scan.account.clone());

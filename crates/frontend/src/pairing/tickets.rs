@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use kindred_core::id::{ShardId, TicketId};
 use kindred_core::model::Ticket;
+use kindred_core::outcome::{CommitResult, Outcome};
 use kindred_core::state_machine::command::Submission;
-use kindred_core::state_machine::outcome::{CommitResult, Outcome};
 use kindred_core::state_machine::query::{Answer, Query, TicketAnswer, ticket_answer};
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::Consistency;
@@ -19,7 +19,6 @@ use super::annotations::Annotator;
 use crate::admission::Admission;
 use crate::request::reply::unexpected;
 use crate::request::submission::calling_session;
-use crate::routing::version_checks::VersionChecks;
 use crate::routing::{ShardRouter, or_held_ticket};
 use crate::subsystems::Subsystems;
 
@@ -35,19 +34,13 @@ pub(super) struct TicketRead {
 
 pub(super) struct Tickets {
     router: Arc<ShardRouter>,
-    versions: Arc<VersionChecks>,
     admission: Arc<Admission>,
     annotator: Annotator,
 }
 
 impl Tickets {
     pub(super) fn new(shared: &Subsystems) -> Self {
-        Self {
-            router: shared.router.clone(),
-            versions: shared.versions.clone(),
-            admission: shared.admission.clone(),
-            annotator: Annotator::new(shared),
-        }
+        Self { router: shared.router.clone(), admission: shared.admission.clone(), annotator: Annotator::new(shared) }
     }
 
     /// Submits a command to the ticket's shard and returns the resulting ticket.
@@ -56,7 +49,6 @@ impl Tickets {
         ticket: &TicketId,
         submission: Submission,
     ) -> Result<(Arc<Ticket>, CommitResult), Failure> {
-        self.versions.check_key_types(&submission).await?;
         let caller = calling_session(&submission);
         let shard = self.router.ticket_shard(ticket)?;
         let permit = self.admission.admit_step(shard, &submission).await?;

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::code::Code;
 use kindred_core::id::{AccountId, RegionIndex, TicketId};
 use kindred_core::state_machine::query::{Answer, Query};
@@ -30,9 +29,6 @@ pub(super) async fn find(
     account: &AccountId,
     code: &Code,
 ) -> Result<Option<TicketId>, Failure> {
-    if router.shards().cluster_version() < ClusterVersion::UNBOUND_CODES {
-        return Ok(None);
-    }
     let guess = admission.admit_guess(account, code)?;
     let found = search(router, code).await?;
     if let Some(guess) = guess.filter(|_| found.is_some()) {

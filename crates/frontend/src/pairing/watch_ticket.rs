@@ -11,12 +11,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::Stream;
-use kindred_core::crypto::request_hash::{METHOD_WATCH, watch as watch_arguments};
 use kindred_core::id::{ShardId, TicketId, hex};
 use kindred_core::limits::SHARD_TIME_STEP_MS_MAX;
 use kindred_core::model::{Method, Rejection, TicketState};
 use kindred_core::mutant;
-use kindred_core::state_machine::outcome::Aggregate;
+use kindred_core::outcome::Aggregate;
+use kindred_core::request_hash::{METHOD_WATCH, watch as watch_arguments};
 use kindred_core::state_machine::query::TicketAnswer;
 use kindred_wire::caller::TICKET_VERSION_METADATA;
 use kindred_wire::convert;

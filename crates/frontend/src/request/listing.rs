@@ -1,7 +1,6 @@
 //! An account's live sessions and pending recovery, as `ListSessions` and LINKED report them.
 
-use kindred_core::account::account_recovery::AccountRecovery;
-use kindred_core::model::Account;
+use kindred_core::model::{Account, AccountRecovery};
 use kindred_wire::convert;
 use kindred_wire::pb::session::v1 as pb;
 

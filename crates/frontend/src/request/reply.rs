@@ -1,7 +1,7 @@
 //! The parts of replies and failures that all services use.
 
 use kindred_core::disaster_recovery::incarnation;
-use kindred_core::state_machine::outcome::CommitResult;
+use kindred_core::outcome::CommitResult;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
 use kindred_wire::pb::session::v1::{Position, ShardPosition, Undetermined, ValidateReply};
 use kindred_wire::reason::Reason;

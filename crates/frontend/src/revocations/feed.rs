@@ -46,7 +46,7 @@ use crate::tokens::signing::TokenSigner;
 /// Heartbeat interval per shard.
 pub(super) const HEARTBEAT_MS: u64 = 1_000;
 const FULL_RETRY_MS: u64 = 1_000;
-/// Assumed maximum transit time of a Raft append. Under a leader before 0.3.0, a replica's age does not include it.
+/// Assumed maximum transit time of a Raft append, as a margin on top of a replica's age.
 const APPEND_TRANSIT_MS: u64 = 2_000;
 /// A replica that is staler than this has probably lost its leader.
 const CONFIRMED_AGE_MS_MAX: u64 = 3_000;

@@ -10,7 +10,7 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use kindred_core::env::Env;
 use kindred_core::id::ShardId;
-use kindred_core::state_machine::outcome::Aggregate;
+use kindred_core::outcome::Aggregate;
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::shards::{Consistency, ReadResult, ShardError};
 use parking_lot::Mutex;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use kindred_core::id::{AccountId, ClaimId, RegionIndex, RequestId, SessionId, ShardId};
 use kindred_core::model::{Account, DirectoryEntry, Rejection, Stub};
 use kindred_core::mutant;
+use kindred_core::outcome::{CommitResult, Outcome};
 use kindred_core::state_machine::command::{Command, Invocation, Principal, Submission};
-use kindred_core::state_machine::outcome::{CommitResult, Outcome};
 use kindred_core::state_machine::query::{Answer, Query, SessionStatus};
 use kindred_wire::convert;
 use kindred_wire::reason::Reason;
@@ -17,7 +17,6 @@ use kindred_wire::shards::{Consistency, ReadResult, ShardError};
 use kindred_wire::status::{DELETED, Failure};
 
 use super::home_cache::HomeCache;
-use super::version_checks::VersionChecks;
 use super::{MIGRATION_RETRY_MS, SUBMIT_TIMEOUT, ShardRouter, query_nearest};
 use crate::request::reply::unexpected;
 use crate::request::submission::{calling_session, trusted_submission, unsigned_submission};
@@ -27,13 +26,12 @@ const MIGRATION_WAIT: Duration = Duration::from_secs(2);
 
 pub(crate) struct AccountRouter {
     pub(crate) router: Arc<ShardRouter>,
-    versions: Arc<VersionChecks>,
     home_cache: HomeCache,
 }
 
 impl AccountRouter {
-    pub(crate) fn new(router: &Arc<ShardRouter>, versions: &Arc<VersionChecks>) -> Self {
-        Self { router: router.clone(), versions: versions.clone(), home_cache: HomeCache::default() }
+    pub(crate) fn new(router: &Arc<ShardRouter>) -> Self {
+        Self { router: router.clone(), home_cache: HomeCache::default() }
     }
 
     /// Submits a command to an account's home region. A stale `hint` is corrected by following redirects.
@@ -43,7 +41,6 @@ impl AccountRouter {
         hint: &str,
         submission: Submission,
     ) -> Result<(Outcome, CommitResult), Failure> {
-        self.versions.check_key_types(&submission).await?;
         let caller = calling_session(&submission);
         let mut search = self.search(account, hint).await?;
         let committed =

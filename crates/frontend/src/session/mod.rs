@@ -13,14 +13,13 @@ use std::sync::Arc;
 
 use http::Extensions;
 use kindred_admission::Permit;
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::crypto::canonical::Canonical;
 use kindred_core::env::Env;
 use kindred_core::id::{AccountId, RequestId, SessionId};
 use kindred_core::limits::LABEL_BYTES_MAX;
 use kindred_core::mutant;
+use kindred_core::outcome::Outcome;
 use kindred_core::state_machine::command::Command;
-use kindred_core::state_machine::outcome::Outcome;
 use kindred_core::state_machine::query::{Answer, Query, SessionStatus};
 use kindred_wire::convert;
 use kindred_wire::pb::session::v1 as pb;
@@ -49,7 +48,6 @@ use crate::request::principal::{RequestPrincipal, require_operator};
 use crate::request::reply::{NonceResult, feed_position, invalid, reply, unexpected};
 use crate::routing::ShardRouter;
 use crate::routing::accounts::AccountRouter;
-use crate::routing::version_checks::VersionChecks;
 use crate::subsystems::Subsystems;
 use crate::suspensions::{Suspensions, UnlinkResult, without_request};
 use crate::tokens::signing::TokenSigner;
@@ -63,7 +61,6 @@ const PRIMARY_ADVICE: &str = "a device cannot unlink the primary; to sign the pr
 pub(crate) struct SessionService {
     env: Env,
     router: Arc<ShardRouter>,
-    versions: Arc<VersionChecks>,
     accounts: Arc<AccountRouter>,
     admission: Arc<Admission>,
     monitor: Arc<Monitor>,
@@ -174,7 +171,6 @@ impl SessionService {
         Self {
             env: shared.env.clone(),
             router: shared.router.clone(),
-            versions: shared.versions.clone(),
             accounts: shared.accounts.clone(),
             admission: shared.admission.clone(),
             monitor: shared.monitor.clone(),
@@ -288,7 +284,7 @@ impl SessionService {
         // Not the tombstone's log index: for an imported account, that refers to another log.
         let log_index = committed.log_index;
         let is_late = request.compromised && tombstone.reason() != pb::EndReason::CredentialCompromised;
-        if is_late && self.versions.is_at(ClusterVersion::ACCESS_REVOCATION) {
+        if is_late {
             Box::pin(compromised::void_logins(&self.accounts, &principal, session)).await?;
         }
         let approved = match request.compromised {
@@ -364,7 +360,6 @@ impl SessionService {
                     Some(Which::Session(id)) => Query::Session(account.clone(), convert::session_id(&id, "session")?),
                     Some(Which::DeviceKey(key)) => {
                         let key = convert::device_key(&key, "device_key")?;
-                        self.versions.check_key_type(&key).await?;
                         Query::SessionByKey(account.clone(), key)
                     }
                     Some(Which::Token(_)) | None => return Err(invalid("which")),

@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
-use kindred_core::crypto::request_hash;
-use kindred_core::crypto::request_hash::METHOD_RECONCILE;
 use kindred_core::id::{AccountId, RegionIndex};
 use kindred_core::model::Role;
 use kindred_core::mutant;
 use kindred_core::reconcile::{ClientView, Set, omitted};
+use kindred_core::request_hash::{self, METHOD_RECONCILE};
 use kindred_core::state_machine::query::{Answer, Comparison, Query};
 use kindred_wire::convert;
 use kindred_wire::convert::bundle::join_session_ids;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use kindred_core::crypto::request_hash::{METHOD_RENEW, renew as renew_arguments};
 use kindred_core::env::Env;
+use kindred_core::request_hash::{METHOD_RENEW, renew as renew_arguments};
 use kindred_wire::convert;
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::reason::Reason;

@@ -8,12 +8,12 @@
 
 use std::sync::Arc;
 
+use kindred_core::account::lifetime::WALL_TIMERS_FROM_MS;
 use kindred_core::env::Env;
 use kindred_core::id::{AccountId, PublicKey, RegionIndex, SessionId, ShardId};
 use kindred_core::model::Session;
 use kindred_core::mutant;
 use kindred_core::state_machine::query::{Answer, Query, SessionStatus, SessionStatusSummary};
-use kindred_core::state_machine::state::WALL_TIMERS_FROM_MS;
 use kindred_wire::convert;
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;

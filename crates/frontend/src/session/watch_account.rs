@@ -18,7 +18,7 @@ use kindred_core::env::Env;
 use kindred_core::id::{AccountId, Digest, ShardId};
 use kindred_core::model::{Account, Deletion, SetChange};
 use kindred_core::mutant;
-use kindred_core::state_machine::outcome::Aggregate;
+use kindred_core::outcome::Aggregate;
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::convert;
 use kindred_wire::convert::reconcile as convert_view;

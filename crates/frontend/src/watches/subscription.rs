@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use kindred_core::id::ShardId;
-use kindred_core::state_machine::outcome::Aggregate;
+use kindred_core::outcome::Aggregate;
 use kindred_wire::shards::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};

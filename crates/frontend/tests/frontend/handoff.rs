@@ -362,23 +362,3 @@ async fn stored_reply_reveals_the_status_only_to_a_fresh_proof() {
     cluster.advance(NONCE_TTL_MS + 1);
     assert_eq!(send(request).await, Err(Some(Reason::NonceStale)));
 }
-
-#[tokio::test(start_paused = true)]
-async fn calls_are_refused_until_the_upgrade_is_finalized() {
-    let fixture = Fixture::new().await;
-    let Fixture { client, phone, laptop, .. } = &fixture;
-    let request = || fixture.cluster.request();
-    fixture.cluster.groups.undo_finalization();
-    let before = fixture.log_index();
-    let refusals = [
-        client.begin_handoff(phone, &laptop.session, &manifest(), Timeouts::default(), request()).await.map(drop),
-        client.skip_handoff(laptop, request()).await.map(drop),
-        client.resume_handoffs(laptop, request()).await.map(drop),
-        fixture.send(1).await.map(drop),
-        fixture.watch("east").next().await.map(drop),
-    ];
-    for refusal in refusals.map(Result::unwrap_err) {
-        assert!(refusal.to_string().contains("kindred ctl upgrade finalize"), "{refusal}");
-    }
-    assert_eq!(fixture.log_index(), before + 1);
-}

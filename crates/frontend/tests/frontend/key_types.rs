@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use kindred_client::gateway::Options;
 use kindred_client::{Approve, Client, Device, Gateway, LinkedDevice, Qr, Verdict as GatewayVerdict, View};
-use kindred_core::crypto::request_hash;
-use kindred_core::id::{AccountId, DeviceKey, KeyType, RequestId};
+use kindred_core::id::{AccountId, KeyType, PublicKey, RequestId};
 use kindred_core::model::Requester;
+use kindred_core::request_hash;
 use kindred_wire::convert::bundle::import_request_id;
 use kindred_wire::convert::raw;
 use kindred_wire::pb::admin::v1::ImportItem;
@@ -47,8 +47,8 @@ impl Fixture {
         let opened = self.client.open(companion, &Requester::default(), self.cluster.request()).await.unwrap();
         let qr = Qr::parse(&opened.qr_payload).unwrap();
         let scanned = self.client.scan(&mut self.phone, &qr.reference, self.cluster.request()).await.unwrap();
-        let device_key: DeviceKey = qr.device_key;
-        assert_eq!((DeviceKey::from_slice(&scanned.device_key), device_key), (Some(device_key), companion.key()));
+        let device_key: PublicKey = qr.device_key;
+        assert_eq!((PublicKey::from_slice(&scanned.device_key), device_key), (Some(device_key), companion.key()));
         Approve { ticket: qr.ticket().unwrap(), device_key, replaces: None, envelope: Vec::new() }
     }
 

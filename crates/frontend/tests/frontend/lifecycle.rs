@@ -3,11 +3,9 @@
 use std::time::Duration;
 
 use kindred_client::{AccountRecoveryProgress, Client, Device, Error, LinkedDevice, Operator};
-use kindred_core::cluster::features::Feature;
-use kindred_core::cluster::version::ClusterVersion;
-use kindred_core::crypto::request_hash::{self, METHOD_SIGN_OUT_PRIMARY};
 use kindred_core::id::AccountRecoveryId;
-use kindred_core::limits::{ACCOUNT_RECOVERY_WAIT_MS_DEFAULT, ACCOUNT_RECOVERY_WAIT_MS_MIN, QUARANTINE_MS};
+use kindred_core::limits::{ACCOUNT_RECOVERY_WAIT_MS_DEFAULT, QUARANTINE_MS};
+use kindred_core::request_hash::{self, METHOD_SIGN_OUT_PRIMARY};
 use kindred_frontend::ServiceLimits;
 use kindred_wire::convert::raw;
 use kindred_wire::pb::account::v1::lifecycle_client::LifecycleClient;
@@ -247,21 +245,14 @@ async fn old_phone_or_an_operator_approves_the_new_phone() {
 
 #[tokio::test]
 async fn signed_out_primary_is_succeeded_even_where_recovery_is_off() {
-    for (wait, advice) in [
-        (None, "account_recovery.wait"),
-        (Some(Duration::from_millis(RECOVERY_WAIT_MS)), Feature::AccountRecovery.key()),
-    ] {
-        let f = Fixture::with_wait(wait).await;
-        if wait.is_some() {
-            f.cluster.groups.enable_only(&[]);
-        }
-        assert_advice(f.start(false).await, Reason::CallerNotAllowed, advice);
-        f.sign_out(&f.phone, false).await.unwrap();
-        assert_eq!(f.start(false).await.unwrap().ready_in_ms, 0);
-        assert!(f.complete().await.unwrap().is_some());
-        let next = Fixture { new_phone: f.cluster.device(), ..f };
-        assert_advice(next.start(false).await, Reason::CallerNotAllowed, advice);
-    }
+    let advice = "account_recovery.wait";
+    let f = Fixture::with_wait(None).await;
+    assert_advice(f.start(false).await, Reason::CallerNotAllowed, advice);
+    f.sign_out(&f.phone, false).await.unwrap();
+    assert_eq!(f.start(false).await.unwrap().ready_in_ms, 0);
+    assert!(f.complete().await.unwrap().is_some());
+    let next = Fixture { new_phone: f.cluster.device(), ..f };
+    assert_advice(next.start(false).await, Reason::CallerNotAllowed, advice);
 }
 
 #[tokio::test]
@@ -285,26 +276,11 @@ async fn undated_login_waits_but_is_not_refused_where_recovery_is_off() {
 }
 
 #[tokio::test]
-async fn trusted_login_replaces_the_primary_at_once_from_cluster_version_3() {
+async fn trusted_login_replaces_the_primary_at_once() {
     let f = Fixture::with_wait(Some(Duration::ZERO)).await;
-    f.cluster.groups.set_cluster_version(ClusterVersion(2));
-    assert_eq!(f.start(true).await.unwrap().ready_in_ms, ACCOUNT_RECOVERY_WAIT_MS_MIN);
-    f.cluster.groups.set_cluster_version(ClusterVersion(3));
     assert_eq!(f.start(false).await.unwrap().ready_in_ms, 0);
     assert!(f.complete().await.unwrap().is_some());
     assert_eq!(f.verdicts().await, [SignedOut(EndReason::PrimaryReplaced), Valid]);
-}
-
-#[tokio::test]
-async fn both_calls_need_a_finalized_upgrade() {
-    let f = Fixture::new().await;
-    f.cluster.groups.set_cluster_version(ClusterVersion(2));
-    let pending = f.start(false).await.unwrap();
-    let advice = "kindred ctl upgrade finalize";
-    f.cluster.groups.take_leader_calls();
-    assert_advice(f.sign_out(&f.phone, false).await, Reason::InvalidRequest, advice);
-    assert_advice(f.approve(&f.phone, &pending).await, Reason::InvalidRequest, advice);
-    assert!(f.cluster.groups.take_leader_calls().iter().all(|call| !call.starts_with("submit")));
 }
 
 #[tokio::test]
@@ -323,9 +299,6 @@ async fn revocation_keeps_the_owners_protection_even_during_an_incident() {
     assert!(f.ops.sessions(&f.phone.account, "").await.unwrap().recovery.is_none());
     f.client = f.client.with_login_age(Duration::from_millis(2 * RECOVERY_WAIT_MS));
     assert_advice(f.start(false).await, Reason::ProofInvalid, "sign in again");
-
-    f.cluster.groups.set_cluster_version(ClusterVersion(3));
-    assert_advice(f.operator().revoke_access(true).await, Reason::InvalidRequest, "upgrade finalize");
 }
 
 #[tokio::test]

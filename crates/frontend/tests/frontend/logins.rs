@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use kindred_client::{AccountRecoveryProgress, Client, Error, JoinOptions, LinkedDevice, Operator};
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::AccountId;
 use kindred_core::limits::COMPANION_LIMIT_DEFAULT;
 use kindred_core::model::{Device as DeviceInfo, Requester};
@@ -227,26 +226,6 @@ async fn only_a_login_that_is_let_in_names_the_account() {
         f.cluster.join(&named(claim), "bob").await.unwrap();
         assert_eq!(f.name("bob").await, expected);
     }
-}
-
-#[tokio::test]
-async fn joins_names_lifetimes_and_codes_without_an_account_wait_for_cluster_version_4() {
-    let mut f = Fixture::new().await;
-    f.cluster.groups.set_cluster_version(ClusterVersion::ACCOUNT_LIFECYCLE);
-    let (device, approval) = f.cluster.open_and_scan("north", &mut f.phone).await;
-    let temporary = f.client.clone().with_session_lifetime(Duration::from_secs(60));
-    for answer in [
-        f.join("ann").await.map(drop),
-        f.operator().set_name("Ann").await,
-        temporary.open(&device, &Requester::default(), f.cluster.request()).await.map(drop),
-        temporary.approve(&f.phone, &approval, f.cluster.request()).await.map(drop),
-        f.client.open_code_without_account(&device, &Requester::default(), f.cluster.request()).await.map(drop),
-    ] {
-        assert_advice(answer, Reason::InvalidRequest, "upgrade finalize");
-    }
-    let named = f.client.clone().with_account_name("Bob");
-    named.register(&device, &id("bob"), &DeviceInfo::default(), "", f.cluster.request()).await.unwrap();
-    assert_eq!(f.name("bob").await, "");
 }
 
 #[tokio::test]

@@ -6,7 +6,6 @@ mod account_recovery;
 mod admin;
 mod bad_input;
 mod events;
-mod features;
 mod handoff;
 mod key_types;
 mod lifecycle;

@@ -2,10 +2,10 @@
 
 use crate::support::{CLUSTER, Cluster, OPS, refusal_reason, verdict};
 use kindred_client::{Client, Error, LinkedDevice, Operator};
-use kindred_core::crypto::request_hash;
 use kindred_core::id::{AccountId, RequestId, SessionId};
 use kindred_core::limits::{NONCE_TTL_MS, RESULT_TTL_MS};
 use kindred_core::model::{Device as DeviceInfo, Requester};
+use kindred_core::request_hash;
 use kindred_wire::convert::raw;
 use kindred_wire::nonce;
 use kindred_wire::pb::account::v1::account_client::AccountClient;

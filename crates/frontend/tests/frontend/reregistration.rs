@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use kindred_client::{Client, Device, Error, LinkedDevice, Operator};
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::code::Code;
 use kindred_core::id::{AccountId, RequestId};
 use kindred_core::model::Requester;
@@ -170,16 +169,6 @@ async fn id_is_registered_where_it_was_deleted_and_can_return_to_a_former_home()
     assert_eq!(f.client.account(account, "").await.unwrap().home_region, "west");
     assert_eq!(f.verdict(&new).await, Summary::Valid);
     assert_eq!(f.verdict(&f.phone).await, Summary::SignedOut(EndReason::AccountDeleted));
-}
-
-#[tokio::test]
-async fn reuse_needs_a_finalized_upgrade() {
-    let f = Fixture::new().await;
-    f.cluster.groups.set_cluster_version(ClusterVersion(2));
-    f.delete(&f.phone).await;
-    assert_advice(f.register().await, Reason::InvalidRequest, "kindred ctl upgrade finalize");
-    f.cluster.groups.set_cluster_version(ClusterVersion(3));
-    f.register().await.unwrap();
 }
 
 #[tokio::test]

@@ -90,8 +90,8 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     let mut cluster = started?;
     if is_persistent && needs_finalization(&cluster).await {
         eprintln!(
-            "kindred: note: the data in --data is from an earlier release; events, webhooks and other new features \
-             need `kindred ctl upgrade finalize`"
+            "kindred: note: the data in --data is from an earlier release; some new features need \
+             `kindred ctl upgrade finalize`"
         );
     }
     let (endpoints, serving) = args.gateway.start(listener, lan_listener, &cluster, args.data.as_deref(), &env)?;

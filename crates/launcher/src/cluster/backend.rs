@@ -3,12 +3,10 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use kindred_config::{Config, OFF};
+use kindred_config::Config;
 use kindred_process::files::write_secret;
 use kindred_process::text_file;
 use serde_json::json;
-
-use super::StoredLayout;
 
 /// The name of the cluster's only backend, and of its only webhook endpoint.
 const NAME: &str = "dev";
@@ -92,29 +90,4 @@ pub(super) fn sections(config: &Config) -> String {
         text += &format!("\n[webhooks.{name}]\nurl = {}\nsecret = {}\n", json!(webhook.url), quote(&webhook.secret));
     }
     text
-}
-
-/// Whether the nodes' files in `root` have the format of a release without the backend API.
-pub(super) fn is_from_earlier_release(root: &Path) -> anyhow::Result<bool> {
-    Ok(StoredLayout::read(root)?.is_some_and(|stored| stored.addresses.iter().all(|listen| listen.backend == OFF)))
-}
-
-/// Removes the settings that earlier releases lack from `config`, and returns them as environment variables. Such a
-/// release can then still read the file, as it must for a rollback.
-pub(super) fn take_variables(config: &mut Config) -> Vec<(String, String)> {
-    let backend = std::mem::take(&mut config.backend);
-    let settings = [
-        ("LISTEN__BACKEND", std::mem::replace(&mut config.listen.backend, OFF.to_owned())),
-        ("BACKEND__KEYS", backend.keys.unwrap_or_default().display().to_string()),
-        ("BACKEND__PLAINTEXT", backend.plaintext.to_string()),
-        ("BACKEND__CHANGES_PER_MINUTE", backend.changes_per_minute.to_string()),
-        ("BACKEND__CHANGES_PER_DAY", backend.changes_per_day.to_string()),
-        ("ACCOUNTS__REUSE_DELETED_IDS", std::mem::take(&mut config.accounts).reuse_deleted_ids.to_string()),
-    ];
-    let mut variables = Vec::from(settings.map(|(key, value)| (format!("KINDRED_{key}"), value)));
-    for (name, webhook) in std::mem::take(&mut config.webhooks) {
-        variables.push((format!("KINDRED_WEBHOOKS__{name}__URL"), webhook.url));
-        variables.push((format!("KINDRED_WEBHOOKS__{name}__SECRET"), webhook.secret.display().to_string()));
-    }
-    variables
 }

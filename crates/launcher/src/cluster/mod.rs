@@ -199,7 +199,6 @@ impl Cluster {
         std::fs::create_dir_all(&root).with_context(|| format!("create {}", root.display()))?;
         let secrets = Secrets::create(&root, layout, &options, env)?;
         let net = kindred_connect::net(secrets.tls.as_deref(), Role::Gateway.name())?;
-        let keeps_format = options.backend.is_some() && backend::is_from_earlier_release(&root)?;
         let app = options.backend.as_ref().map(|backend| backend.write(&root)).transpose()?;
         let members = layout.nodes();
         let (backend, webhooks) = app.unwrap_or_default();
@@ -210,7 +209,7 @@ impl Cluster {
         for (index, ((name, region), listen)) in members.into_iter().zip(listens).enumerate() {
             let dir = root.join(&name);
             std::fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
-            let mut config = kindred_config::Config {
+            let config = kindred_config::Config {
                 node: kindred_config::Node {
                     name: name.clone(),
                     address: (index >= layout.started()).then(|| listen.node.clone()),
@@ -244,7 +243,6 @@ impl Cluster {
                 admission: options.admission,
                 raft: raft_config(&options),
                 placement: kindred_config::Placement::default(),
-                upgrade: kindred_config::Upgrade::default(),
                 telemetry: kindred_config::Telemetry {
                     log: options.log.clone(),
                     ..kindred_config::Telemetry::default()
@@ -252,13 +250,10 @@ impl Cluster {
                 testing: kindred_config::Testing { points: options.failpoints },
             };
             config.check().map_err(Exit::usage)?;
-            let variables = if keeps_format { backend::take_variables(&mut config) } else { Vec::new() };
             let path = dir.join("kindred.toml");
             std::fs::write(&path, toml_text(&config)).with_context(|| format!("write {}", path.display()))?;
             let command = crate::command(&options.binary, options.topology.namespace(index));
-            let mut node = NodeProcess::new(&name, region, config.listen, dir, command);
-            variables.iter().for_each(|(name, value)| node.set_env(name, value));
-            nodes.push(node);
+            nodes.push(NodeProcess::new(&name, region, config.listen, dir, command));
         }
         let mut cluster = Self { nodes, root: root.clone(), tls: secrets.tls, net, _temporary: temporary };
         cluster.nodes.iter_mut().take(layout.started()).try_for_each(NodeProcess::spawn)?;

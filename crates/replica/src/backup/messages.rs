@@ -25,7 +25,7 @@ pub(crate) enum Step {
     KeepAlive,
     /// Ends the session, unless it is shared.
     Close,
-    /// Lets any node read the session's snapshots, for as long as it takes. Needs cluster version 3.
+    /// Lets any node read the session's snapshots, for as long as it takes.
     Share,
     /// Ends a shared session.
     Release,

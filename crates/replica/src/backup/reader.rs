@@ -12,7 +12,7 @@ use bytes::Bytes;
 use kindred_core::cluster::slots::Slots;
 use kindred_core::id::AccountId;
 use kindred_core::mutant;
-use kindred_core::state_machine::state::Key;
+use kindred_core::state::Key;
 use kindred_store::engine::Column;
 use kindred_store::keys;
 use tokio::time::{Instant, sleep};

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use bytes::Bytes;
-use kindred_core::state_machine::outcome::Reply;
+use kindred_core::outcome::Reply;
 use openraft::type_config::alias;
 
 /// An encoded [`kindred_core::state_machine::command::Entry`], shared by the log, replication and apply.

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use kindred_core::cluster::balance::{Cluster, NodeHealth, is_needed};
-use kindred_core::cluster::features::Feature;
 use kindred_core::cluster::membership::ShardStatus;
 use kindred_core::cluster::registry::{Registry, RegistryStep};
 use kindred_core::mutant;
@@ -17,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use crate::cluster::shard_leaders::ShardLeaders;
 use crate::host::registry::RegistryCache;
 use crate::host::running::RunningReplicas;
-use crate::identity::Identity;
+use crate::legacy;
 use crate::replica::Replica;
 use crate::replica::internal::propose;
 use crate::state::shard_map::SharedShardMap;
@@ -34,7 +33,6 @@ const DISK_PAUSE_MAX: Duration = Duration::from_secs(6 * 60 * 60);
 
 /// The task that assigns shards to nodes.
 pub(crate) struct Balancer {
-    pub(crate) identity: Arc<Identity>,
     pub(crate) shard_map: SharedShardMap,
     pub(crate) peers: Arc<PeerPool>,
     pub(crate) running: Arc<RunningReplicas>,
@@ -57,9 +55,7 @@ impl Balancer {
     }
 
     fn latest_registry(&self) -> Arc<Registry> {
-        let registry = self.registry.latest();
-        let is_enabled = registry.settings.is_upgraded() && self.identity.has_feature(Feature::AutomaticPlacement);
-        if is_enabled { Arc::new(Registry::clone(&registry).with_automatic_placement()) } else { registry }
+        legacy::for_balancer(self.registry.latest())
     }
 
     async fn step(&self, metadata: &Replica, history: &mut NodeHistory) {

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use kindred_core::crypto::region_keys::{KeyStep, RegionKeys};
 use kindred_core::limits::TICK_INTERVAL_MS;
+use kindred_core::state::{Key, Record, View as _};
 use kindred_core::state_machine::command::Command;
-use kindred_core::state_machine::state::{Key, Record, View as _};
 use kindred_wire::shards::ShardData as _;
 use tokio::time::{sleep, timeout};
 

@@ -7,18 +7,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kindred_core::cluster::new_region;
 use kindred_core::cluster::registry::RegistryStep;
 use kindred_core::cluster::settings::{CHANGEABLE, Settings};
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::mutant;
+use kindred_core::state::{Key, Record};
 use kindred_core::state_machine::command::Command;
-use kindred_core::state_machine::state::{Key, Record, View as _};
 use kindred_store::engine::Engine;
-use kindred_store::keys::MetaKey;
 use kindred_store::log_writer::LogWriter;
-use kindred_store::state::StateView;
 use kindred_wire::shards::ShardData as _;
 use kindred_wire::token::signing::Vault;
 use parking_lot::Mutex;
@@ -27,13 +24,12 @@ use tokio::time::{sleep, timeout};
 use crate::error::Error;
 use crate::host::registry::RegistryCache;
 use crate::identity::{DataFormat, Identity, StoredIdentity};
+use crate::legacy;
 use crate::replica::internal::{STEP_TIMEOUT, internal_submission};
-use crate::replica::keyring::Keyring;
+use crate::replica::keyring::stored_keyring;
 use crate::routing::Router;
-use crate::state::AppliedMeta;
-use crate::state::meta::read_meta;
 use crate::state::shard_map::SharedShardMap;
-use crate::state::stored::stored_shards;
+use crate::state::stored::stored_record;
 use crate::transport::reports::Reports;
 
 /// Poll interval until the node has compared its settings with the registry, which it needs in order to be ready.
@@ -60,12 +56,7 @@ pub fn check_data_dir(
     if let Some(conflict) = settings.clone().with_regions_of(recorded).conflict(recorded) {
         return Err(Error::SettingChanged(conflict.describe("in the configuration", "in the data directory")));
     }
-    if !recorded.0.is_empty() {
-        return Ok(());
-    }
-    // Cluster version 1 records no settings, but the stored shards show if the configuration has lost some.
-    let is_configured = |shard| map.hosted().iter().any(|(id, _)| *id == shard);
-    match stored_shards(engine)?.into_iter().find(|shard| *shard < map.next_shard && !is_configured(*shard)) {
+    match legacy::unconfigured_shard(engine, &stored.format, map)? {
         Some(shard) => Err(Error::SettingChanged(format!(
             "the data directory holds shard {shard}, which does not exist with {} regions in cluster.regions and \
              cluster.shards_per_region = {}",
@@ -84,21 +75,13 @@ pub fn stored_differences(
     map: &ShardMap,
     vault: Arc<dyn Vault>,
 ) -> Result<Vec<String>, Error> {
-    let Some(shard) = map.metadata_shard() else { return Ok(Vec::new()) };
-    let Some(applied) = read_meta::<AppliedMeta>(engine, shard, MetaKey::Applied)? else { return Ok(Vec::new()) };
-    let view = StateView::new(engine, shard, applied.generation);
     let mut found = Vec::new();
-    if let Some(Record::Registry(registry)) = view.get(&Key::Registry)? {
+    if let Some(Record::Registry(registry)) = stored_record(engine, map, &Key::Registry)? {
         let settings = settings.clone().with_regions_of(&registry.settings);
         let differences = settings.differences(&registry.settings);
         found.extend(differences.map(|difference| difference.describe("in the configuration", "in the cluster")));
     }
-    if let Some(Record::RegionKeys(keys)) = view.get(&Key::RegionKeys)? {
-        let latest = ShardMap::of(&view)?.filter(new_region::has_any).unwrap_or_else(|| map.clone());
-        let keyring = Keyring::new(vault, SharedShardMap::new(latest));
-        keyring.load(&keys);
-        found.extend(keyring.undecryptable_reason());
-    }
+    found.extend(stored_keyring(engine, map, vault)?.and_then(|keyring| keyring.undecryptable_reason()));
     Ok(found)
 }
 
@@ -185,7 +168,7 @@ impl SettingsSync {
         loop {
             let is_current = self.registry.load_local();
             let registry = self.registry.latest();
-            let own = self.identity.cluster_version();
+            let own = self.identity.recorded_version();
             let format = DataFormat { version: registry.cluster_version, settings: registry.settings.of_data_dir() };
             if self.identity.is_behind(&format) {
                 self.reports.adopt_regions(&format.settings);
@@ -209,8 +192,8 @@ impl SettingsSync {
         }
     }
 
-    /// Writes the data directory's version to a registry that lacks it: that of a new cluster, or one that a disaster
-    /// recovery has set back. A failed attempt is repeated at the next poll.
+    /// Writes the data directory's version to a registry that lacks it: that of a new or a migrated cluster, or one
+    /// that a disaster recovery has set back. A failed attempt is repeated at the next poll.
     async fn publish_version(&self, version: ClusterVersion) {
         let Some(metadata) = self.shard_map.latest().metadata_shard() else { return };
         let mut settings = self.identity.recorded_settings();
@@ -225,6 +208,7 @@ mod tests {
     use kindred_core::cluster::settings::ISSUER;
     use kindred_core::id::ShardId;
     use kindred_store::engine::Durability;
+    use kindred_store::keys::MetaKey;
     use kindred_store::simulated::SimEngine;
 
     use super::*;
@@ -240,7 +224,10 @@ mod tests {
         let engine = SimEngine::new();
         let stored = map(&["eu", "us"], 2);
         let identity = StoredIdentity {
-            format: DataFormat { version: ClusterVersion(version), settings: Settings::of_map(&stored) },
+            format: DataFormat {
+                version: ClusterVersion(version),
+                settings: if version == 1 { Settings::default() } else { Settings::of_map(&stored) },
+            },
             node_id: 1,
             name: "a".into(),
             cluster_identity: ClusterIdentity { cluster: None, bootstrapping: false },

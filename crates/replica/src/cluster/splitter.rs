@@ -4,10 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kindred_core::cluster::features::Feature;
 use kindred_core::cluster::registry::NodeState;
 use kindred_core::cluster::shard_map::ShardMap;
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::ShardId;
 use kindred_core::migration::slots::SlotMigrationStep;
 use kindred_core::state_machine::command::Command;
@@ -16,7 +14,6 @@ use tokio::time::{Instant, timeout};
 use crate::cluster::shard_leaders::ShardLeaders;
 use crate::host::registry::RegistryCache;
 use crate::host::running::RunningReplicas;
-use crate::identity::Identity;
 use crate::replica::internal::{STEP_TIMEOUT, internal_invocation};
 use crate::state::shard_map::SharedShardMap;
 use crate::transport::client::PeerPool;
@@ -31,7 +28,6 @@ const REFUSAL_PAUSE: Duration = Duration::from_secs(30);
 
 /// The task that starts automatic splits.
 pub(crate) struct Splitter {
-    pub(crate) identity: Arc<Identity>,
     pub(crate) shard_map: SharedShardMap,
     pub(crate) peers: Arc<PeerPool>,
     pub(crate) running: Arc<RunningReplicas>,
@@ -66,9 +62,7 @@ impl Splitter {
     /// The shard to split now, and the map that starts it.
     fn due_split(&self, map: &ShardMap) -> Option<(ShardId, ShardMap)> {
         let is_leader = self.running.metadata()?.is_leader();
-        let is_enabled = self.identity.cluster_version() >= ClusterVersion::AUTOMATIC_SPLITS
-            && self.identity.has_feature(Feature::AutomaticPlacement);
-        if !is_leader || map.transfer.is_some() || !is_enabled {
+        if !is_leader || map.transfer.is_some() {
             return None;
         }
         let registry = self.registry.latest();

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kindred_core::cluster::assignment::Assignment;
-use kindred_core::cluster::features::Feature;
 use kindred_core::cluster::instance::Instance;
 use kindred_core::cluster::membership::{Member, ShardStatus};
 use kindred_core::cluster::registry::Registry;
@@ -52,10 +51,6 @@ impl ClusterView for NodeView {
 
     fn cluster_version(&self) -> ClusterVersion {
         self.identity.cluster_version()
-    }
-
-    fn has_feature(&self, feature: Feature) -> bool {
-        self.identity.has_feature(feature)
     }
 
     fn registry(&self) -> Arc<Registry> {

@@ -19,10 +19,11 @@
 
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::id::{AccountId, ClaimId, RegionIndex, RequestId, ShardId};
+use kindred_core::limits::EVENT_RETENTION_MS_DEFAULT;
 use kindred_core::migration::account::MoveStep;
 use kindred_core::model::{Account, DirectoryEntry, DirectoryState, ForwardingRecord};
+use kindred_core::state::{AccountPayload, Change, Key, Record, View as _};
 use kindred_core::state_machine::command::{Command, Entry, Invocation, Principal};
-use kindred_core::state_machine::state::{AccountPayload, Change, Key, Record, View as _};
 use kindred_store::keys;
 
 use super::MISSING_SAMPLE_MAX;
@@ -255,10 +256,10 @@ impl Rebuild<'_> {
                 entropy,
                 assigns_status_indexes: true,
                 is_compact: false,
-                event_retention_ms: self.event_retention_ms(),
+                event_retention_ms: EVENT_RETENTION_MS_DEFAULT,
                 commands,
-                is_version_4: self.is_version_4(),
-                is_version_5: self.is_version_5(),
+                has_revocation_rules: true,
+                has_removal_rules: self.has_removal_rules(),
                 steady_wall_ms: 0,
                 has_lock_events: false,
             },

@@ -13,7 +13,7 @@ use kindred_core::cluster::registry::{NodeState, Registry};
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::cluster::slots::Slots;
 use kindred_core::id::{RegionIndex, ShardId};
-use kindred_core::state_machine::state::Shard;
+use kindred_core::state::Shard;
 
 use crate::disaster_recovery::rebuild::Rebuild;
 use crate::disaster_recovery::slots::{copies_in, may_have_cleared};
@@ -81,12 +81,6 @@ impl Plan {
             let cause = if is_known { "it has a surviving replica" } else { "the cluster has no such shard" };
             return unrecoverable(format!("shard {shard} cannot be abandoned: {cause}; remove it from the list"));
         }
-        if !abandoned.is_empty() && !self.can_abandon {
-            return unrecoverable(
-                "shards cannot be abandoned at cluster version 1, where every node has every shard; add the data \
-                 directory of another node",
-            );
-        }
         let lost: Vec<_> =
             self.lost.iter().filter(|lost| !abandoned.contains(&lost.shard)).map(ToString::to_string).collect();
         if lost.is_empty() {
@@ -129,7 +123,7 @@ pub(super) fn abandon(
             rebuild.clear_slots(lost.shard, own.epoch, &lost.slots.without(&own.slots(lost.shard)))?;
         }
     }
-    for shard in plan.shards.iter().map(|source| source.shard).filter(|_| plan.can_abandon) {
+    for shard in plan.shards.iter().map(|source| source.shard) {
         if let Some(own) = ShardMap::of(&rebuild.view(shard)?)?.filter(|own| may_have_cleared(shard, own)) {
             rebuild.cleared.extend(copies_in(shard, &own).iter().map(|it| (shard, it.2.without(&own.slots(shard)))));
         }

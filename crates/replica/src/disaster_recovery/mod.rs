@@ -32,26 +32,25 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kindred_core::cluster::registry::Registry;
 use kindred_core::cluster::settings::Settings;
-use kindred_core::cluster::shard_map::{FIRST_EPOCH, ShardMap};
-use kindred_core::cluster::version::ClusterVersion;
+use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::env::Env;
 use kindred_core::id::{AccountId, ClusterId, RegionIndex, ShardId};
 use kindred_core::limits::INCARNATIONS_MAX;
-use kindred_core::state_machine::state::{Key, Record, View as _};
+use kindred_core::state::{Key, Record};
 use kindred_store::codec::decode_entry as decode_data;
 use kindred_store::engine::{Column, Engine};
 use kindred_store::keys::{self, MetaKey};
-use kindred_store::state::StateView;
 use openraft::EntryPayload;
 
 use self::rebuild::Rebuild;
 use crate::base::types::{LogEntry, LogId, Member, Membership};
 use crate::error::Error;
 use crate::identity::StoredIdentity;
+use crate::legacy;
 use crate::raft::log_store::{decode_entry, last_log_id};
 use crate::state::AppliedMeta;
 use crate::state::meta::read_meta;
-use crate::state::stored::{Verdict, stored_shards};
+use crate::state::stored::{Verdict, stored_record};
 
 pub use crate::identity::incarnation::{Incarnation, Incarnations};
 pub use archived::{Extended, extend_logs};
@@ -127,7 +126,6 @@ pub struct Plan {
     /// The missing shards that the operator must abandon. That is all of them, unless every node has every shard: the
     /// survivor then only lags behind a split. Also the shards that own slots of which no selected replica has a copy.
     pub lost: Vec<LostShard>,
-    can_abandon: bool,
 }
 
 /// The replica from which a shard is recovered.
@@ -194,7 +192,7 @@ pub fn inspect(engine: &dyn Engine, map: &ShardMap) -> Result<DataDirInfo, Error
     if cluster_identity.bootstrapping {
         return unrecoverable(format!("{node} has not finished bootstrapping its cluster; start it to resume"));
     }
-    if let Some(shard) = unconfigured_shard(engine, map)?.filter(|_| format.settings.0.is_empty()) {
+    if let Some(shard) = legacy::unconfigured_shard(engine, &format, map)? {
         return unrecoverable(format!(
             "the data directory of {node} holds shard {shard}, which does not exist with the configured \
              cluster.regions and cluster.shards_per_region; use the settings that the cluster had"
@@ -209,25 +207,11 @@ pub fn inspect(engine: &dyn Engine, map: &ShardMap) -> Result<DataDirInfo, Error
     Ok(DataDirInfo { node, cluster, incarnations, shards, registry: applied_registry(engine, map)? })
 }
 
-/// A stored initial shard that the configured map lacks. Cluster version 1 records no settings that would show this,
-/// and the recovered node would delete the shard.
-fn unconfigured_shard(engine: &dyn Engine, map: &ShardMap) -> Result<Option<ShardId>, Error> {
-    if map.epoch > FIRST_EPOCH {
-        return Ok(None);
-    }
-    let configured: BTreeSet<_> = map.shards().into_iter().map(|(shard, _)| shard).collect();
-    Ok(stored_shards(engine)?.into_iter().find(|shard| *shard < map.next_shard && !configured.contains(shard)))
-}
-
 fn applied_registry(engine: &dyn Engine, map: &ShardMap) -> Result<Registry, Error> {
-    if let Some(shard) = map.metadata_shard()
-        && let Some(applied) = read_meta::<AppliedMeta>(engine, shard, MetaKey::Applied)?
-        && let Some(Record::Registry(registry)) =
-            StateView::new(engine, shard, applied.generation).get(&Key::Registry)?
-    {
-        return Ok(registry);
+    match stored_record(engine, map, &Key::Registry)? {
+        Some(Record::Registry(registry)) => Ok(registry),
+        _ => Ok(Registry::default()),
     }
-    Ok(Registry::default())
 }
 
 /// Describes the shard's replica. Returns `None` if it has no log or applied state.
@@ -324,7 +308,7 @@ pub fn plan(inspected: &[DataDirInfo], map: &ShardMap) -> Result<Plan, Error> {
         if other.cluster != survivor.cluster {
             return unrecoverable(format!("{} and {} belong to different clusters", survivor.node, other.node));
         }
-        if other.incarnations.own != survivor.incarnations.own {
+        if !legacy::is_same_incarnation(other.incarnations.own, survivor.incarnations.own) {
             return unrecoverable(format!(
                 "the cluster was recovered without the directory of {}; its data cannot be merged with the current \
                  incarnation",
@@ -357,8 +341,7 @@ pub fn plan(inspected: &[DataDirInfo], map: &ShardMap) -> Result<Plan, Error> {
     let lost = missing.iter().filter(|shard| registry.is_partial() || map.is_initial(**shard));
     let lost = lost.map(|shard| LostShard::new(*shard, map, registry)).collect();
     let supersedes = (latest > own).then_some(latest);
-    let can_abandon = registry.cluster_version >= ClusterVersion::PARTIAL_PLACEMENT;
-    let mut plan = Plan { cluster: survivor.cluster, incarnation, supersedes, shards, missing, lost, can_abandon };
+    let mut plan = Plan { cluster: survivor.cluster, incarnation, supersedes, shards, missing, lost };
     plan.add_lost_slots(inspected, map, registry);
     // A fenced node may replace a later incarnation only with a quorum, which proves that recovery was unnecessary.
     if supersedes.is_some() && !plan.is_lossless() {
@@ -421,7 +404,9 @@ pub fn recover_without(
     plan.check_abandoned(abandoned)?;
     let Some(survivor) = disks.first() else { return unrecoverable("no data directory was given") };
     let Some(identity) = StoredIdentity::read(*survivor)? else { return unrecoverable("the data directory is empty") };
-    let mut rebuild = Rebuild::new(*survivor, identity, env, plan.incarnation, on_progress);
+    let format = legacy::recovered_format(identity.format.clone(), inspected.iter().map(|it| &it.registry));
+    let mut rebuild =
+        Rebuild::new(*survivor, StoredIdentity { format, ..identity }, env, plan.incarnation, on_progress);
     for source in &plan.shards {
         if let Some(info) = inspected[source.from].shards.get(&source.shard) {
             rebuild.stage(disks[source.from], source, info)?;

@@ -9,10 +9,9 @@ use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::disaster_recovery::incarnation;
 use kindred_core::env::Env;
 use kindred_core::id::{AccountId, RegionIndex, ShardId};
-use kindred_core::limits::EVENT_RETENTION_MS_DEFAULT;
+use kindred_core::state::{Change, Key, Record, Shard, View, recovered};
 use kindred_core::state_machine::apply::apply;
 use kindred_core::state_machine::command::Entry;
-use kindred_core::state_machine::state::{Change, Key, Record, Shard, View};
 use kindred_store::codec::{decode_entry as decode_data, verify_checksum};
 use kindred_store::engine::{Batch, Column, Durability, Engine, Write};
 use kindred_store::keys::{self, MetaKey};
@@ -156,16 +155,7 @@ impl<'a> Rebuild<'a> {
         self.incarnation.saturating_sub(self.identity.incarnations.own.number)
     }
 
-    /// The retention of the events of a repair, such as a repeated deletion.
-    pub(super) fn event_retention_ms(&self) -> u64 {
-        if self.identity.format.version >= ClusterVersion::EVENTS { EVENT_RETENTION_MS_DEFAULT } else { 0 }
-    }
-
-    pub(super) fn is_version_4(&self) -> bool {
-        self.identity.format.version >= ClusterVersion::ACCESS_REVOCATION
-    }
-
-    pub(super) fn is_version_5(&self) -> bool {
+    pub(super) fn has_removal_rules(&self) -> bool {
         self.identity.format.version >= ClusterVersion::REMOVALS
     }
 
@@ -308,15 +298,15 @@ impl<'a> Rebuild<'a> {
         let view = self.view(shard)?;
         let generation = self.staged_shard(shard)?.generation;
         let is_repairing = match view.get(&Key::Shard)? {
-            Some(Record::Shard(shard)) => incarnation::is_in_repair_window(&shard),
+            Some(Record::Shard(shard)) => recovered::is_in_repair_window(&shard),
             _ => false,
         };
         let times = self.incarnations_advanced();
         let mut changes = Vec::new();
         for key in [Key::Shard, Key::RegionKeys, Key::Registry] {
             let raised = match view.get(&key)? {
-                Some(Record::Shard(shard)) => Record::Shard(repeated(times, shard, incarnation::shard)),
-                Some(Record::RegionKeys(keys)) => Record::RegionKeys(repeated(times, keys, incarnation::region_keys)),
+                Some(Record::Shard(shard)) => Record::Shard(repeated(times, shard, recovered::shard)),
+                Some(Record::RegionKeys(keys)) => Record::RegionKeys(repeated(times, keys, recovered::region_keys)),
                 Some(Record::Registry(mut registry)) => {
                     let name = &self.identity.name;
                     registry.record_size_before_recovery();
@@ -325,7 +315,7 @@ impl<'a> Rebuild<'a> {
                         registry.nodes.remove(name);
                         registry.placed.clear();
                     }
-                    Record::Registry(repeated(times, registry, |nodes| incarnation::registry(nodes, name)))
+                    Record::Registry(repeated(times, registry, |nodes| recovered::registry(nodes, name)))
                 }
                 _ => continue,
             };
@@ -336,7 +326,7 @@ impl<'a> Rebuild<'a> {
         self.write(shard, vec![Write::DeleteRange(Column::State, from, to)])?;
         self.for_each_record(shard, keys::staged_accounts_range, |rebuild, key, record| match record {
             Record::StagedPayload(payload) => {
-                let raised = repeated(times, *payload, |payload| incarnation::payload(payload, is_repairing));
+                let raised = repeated(times, *payload, |payload| recovered::payload(payload, is_repairing));
                 rebuild.change(shard, &[(key.clone(), Some(Record::StagedPayload(Box::new(raised))))])
             }
             _ => Ok(()),
@@ -347,7 +337,7 @@ impl<'a> Rebuild<'a> {
             let Some(last) = accounts.last() else { return Ok(()) };
             after = Some(last.id.clone());
             self.count(shard, |report| report.accounts += accounts.len() as u64);
-            let raise = |account| incarnation::account(account, is_repairing);
+            let raise = |account| recovered::account(account, is_repairing);
             let raised = accounts.into_iter().map(|account| repeated(times, account, raise));
             let changes: Vec<_> = raised
                 .map(|account| (Key::Account(account.id.clone()), Some(Record::Account(account.into()))))

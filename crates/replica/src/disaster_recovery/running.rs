@@ -1,7 +1,4 @@
 //! Asks the nodes of a cluster whether it still serves, before a restore or a disaster recovery replaces it.
-//!
-//! The question is a handshake for a node that does not exist. A node refuses that without changing
-//! anything, and answers with its cluster, its incarnation and its replicas.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,20 +6,11 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use kindred_core::id::ClusterId;
-use kindred_wire::calls::calls_to_node;
 use kindred_wire::net::Net;
-use prost::Message as _;
-use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
-use crate::base::codec::Compact as _;
-use crate::identity::hello::{FORMAT, Hello};
-use crate::transport::frames::proto::NodeReport;
-use crate::transport::frames::proto::peer_client::PeerClient;
-use crate::transport::frames::{Frame, Kind, batch_frames};
-use crate::transport::reports::PeerReport;
+use crate::transport::inquiry::inquire;
 
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Nodes that answer without a leader are asked again for this long, in case they are holding an election.
 const ELECTION_WAIT: Duration = Duration::from_secs(4);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -41,7 +29,7 @@ pub async fn serving_nodes(net: &Arc<dyn Net>, name: &str, cluster: &FormerClust
     let deadline = Instant::now() + ELECTION_WAIT;
     loop {
         let ask = async |(peer, address): &(String, String)| {
-            let (hello, report) = timeout(ANSWER_TIMEOUT, handshake(net.clone(), name, peer, address)).await.ok()??;
+            let (hello, report) = inquire(net, name, peer, address).await?;
             let is_former = hello.cluster == Some(cluster.id) && hello.incarnations.own.number != cluster.successor;
             let has_leader = report.replicas.iter().any(|replica| replica.has_leader);
             (is_former && !report.replicas.is_empty()).then_some((hello.name, has_leader))
@@ -52,17 +40,4 @@ pub async fn serving_nodes(net: &Arc<dyn Net>, name: &str, cluster: &FormerClust
         }
         sleep(RETRY_INTERVAL).await;
     }
-}
-
-async fn handshake(net: Arc<dyn Net>, name: &str, peer: &str, address: &str) -> Option<(Hello, PeerReport)> {
-    let hello =
-        Hello { format: FORMAT, cluster: None, node_id: 0, name: name.into(), incarnations: Default::default() };
-    // No node's name has a space.
-    let report = NodeReport { recipient: "no node".into(), ..NodeReport::default() }.encode_to_vec().into();
-    let (queue, outgoing) = mpsc::channel(1);
-    queue.try_send(Frame { report, ..Frame::to_node(Kind::Hello, hello.encode()) }).ok()?;
-    let mut client = PeerClient::new(calls_to_node(net, address, peer).ok()?);
-    let mut responses = client.exchange(batch_frames(outgoing)).await.ok()?.into_inner();
-    let response = responses.message().await.ok()??.frames.into_iter().next()?;
-    Some((Hello::decode(response.payload).ok()?, PeerReport::decode(&response.report)?))
 }

@@ -5,8 +5,8 @@
 //! ```
 //!
 //! The poll is a pre-vote with the leadership transfer flag. A voter grants it if it has lost the same leader in the
-//! same way and would not be the better candidate. The first release treats it as an ordinary pre-vote. The election is
-//! that of a leadership transfer, so voters ignore their lease and apply all other rules of Raft.
+//! same way and would not be the better candidate. The election is that of a leadership transfer, so voters ignore
+//! their lease and apply all other rules of Raft.
 //!
 //! The poll changes no term and stores nothing. It is not a new kind of frame, so it works at every cluster version.
 //! openraft's own means would be to cancel a follower's lease for the rest of the term, but a follower that did so on a

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kindred_core::cluster::registry::{NodeState, Registry};
-use kindred_core::state_machine::state::{Key, Record, View as _};
+use kindred_core::state::{Key, Record, View as _};
 use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;

@@ -6,7 +6,6 @@ pub(crate) mod hello;
 pub(crate) mod incarnation;
 
 use bytes::{Bytes, BytesMut};
-use kindred_core::cluster::features::{Feature, Features};
 use kindred_core::cluster::settings::Settings;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::env::Env;
@@ -30,8 +29,6 @@ pub struct Identity {
     format: parking_lot::Mutex<DataFormat>,
     /// The highest cluster version in a handshake of a node of this cluster.
     peer_version: parking_lot::Mutex<ClusterVersion>,
-    /// The features that the configuration enables.
-    enabled: Features,
     /// Why the cluster rejects this node, if it does.
     rejection: watch::Sender<Option<String>>,
     /// Serializes identity changes. Held until the change is durable.
@@ -48,14 +45,22 @@ pub struct ClusterIdentity {
 }
 
 /// The cluster version and the fixed settings that a data directory has recorded.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct DataFormat {
     pub(crate) version: ClusterVersion,
     pub(crate) settings: Settings,
 }
 
-/// The identity record. At cluster version 1 it has the first release's layout, without `format`. At later versions
-/// `format` comes first, so that any binary can tell that it is too old.
+/// The version of a data directory that has yet to learn the cluster's. No cluster has it.
+pub(crate) const UNRECORDED: ClusterVersion = ClusterVersion(0);
+
+impl Default for DataFormat {
+    fn default() -> Self {
+        Self { version: UNRECORDED, settings: Settings::default() }
+    }
+}
+
+/// The identity record. `format` comes first, so that any binary can tell that it is too old.
 pub(crate) struct StoredIdentity {
     pub(crate) format: DataFormat,
     pub(crate) node_id: u64,
@@ -68,7 +73,7 @@ compact_struct!(ClusterIdentity: cluster, bootstrapping);
 compact_struct!(ClusterVersion: 0);
 compact_struct!(DataFormat: version, settings);
 
-/// Encodes the fields that all cluster versions have.
+/// Encodes the fields that follow `format`.
 impl Compact for StoredIdentity {
     fn write_to(&self, out: &mut BytesMut) {
         self.node_id.write_to(out);
@@ -125,14 +130,9 @@ impl Identity {
             incarnations: watch::Sender::new(stored.incarnations),
             format: parking_lot::Mutex::new(stored.format),
             peer_version: parking_lot::Mutex::default(),
-            enabled: Features::new(),
             rejection: watch::Sender::default(),
             write_lock: Mutex::default(),
         })
-    }
-
-    pub(crate) fn with_features_of(self, settings: &Settings) -> Self {
-        Self { enabled: Feature::ALL.into_iter().filter(|feature| feature.is_enabled_in(settings)).collect(), ..self }
     }
 
     pub fn cluster_identity(&self) -> ClusterIdentity {
@@ -147,8 +147,13 @@ impl Identity {
         self.cluster_identity().cluster
     }
 
-    /// The cluster version of the data directory. It follows the node registry with a short delay.
+    /// The cluster version whose formats this node writes. A node joins no cluster below the previous version.
     pub fn cluster_version(&self) -> ClusterVersion {
+        self.recorded_version().max(ClusterVersion::PREVIOUS)
+    }
+
+    /// The version in the data directory, or [`UNRECORDED`]. It follows the node registry with a short delay.
+    pub(crate) fn recorded_version(&self) -> ClusterVersion {
         self.format.lock().version
     }
 
@@ -165,20 +170,14 @@ impl Identity {
         }
     }
 
-    /// The answer follows the data directory, so that it is the same from the moment that a node starts.
-    pub(crate) fn has_feature(&self, feature: Feature) -> bool {
-        let format = self.format.lock();
-        self.enabled.contains(&feature) || (format.version > ClusterVersion::INITIAL && !format.settings.is_upgraded())
-    }
-
     pub(crate) fn recorded_settings(&self) -> Settings {
         self.format.lock().settings.clone()
     }
 
-    /// Whether `format` says more than the data directory. Release 0.2.0 records a version without its origin.
+    /// Whether the data directory should record `format`. A registry is below the previous version only until a node
+    /// has published its own.
     pub(crate) fn is_behind(&self, format: &DataFormat) -> bool {
-        let rank = |format: &DataFormat| (format.version, format.settings.is_upgraded());
-        rank(format) > rank(&self.format.lock())
+        format.version >= ClusterVersion::PREVIOUS && format.version > self.recorded_version()
     }
 
     /// Persists a higher cluster version, after which older binaries refuse the data directory.
@@ -315,7 +314,12 @@ impl StoredIdentity {
             return Err(Error::RestoreUnfinished);
         }
         if record.first() != Some(&codec::VERSIONED_IDENTITY_FORMAT) {
-            return Ok(Some(Self::decode(codec::unwrap_record(codec::Kind::NodeIdentity, &record)?)?));
+            // The layout of cluster version 1 has no `format`. Only `crate::legacy` accepts that version.
+            let format = DataFormat { version: ClusterVersion::INITIAL, settings: Settings::default() };
+            return Ok(Some(Self {
+                format,
+                ..Self::decode(codec::unwrap_record(codec::Kind::NodeIdentity, &record)?)?
+            }));
         }
         let mut input = codec::unwrap_record_as(codec::VERSIONED_IDENTITY_FORMAT, codec::Kind::NodeIdentity, &record)?;
         let stored = ClusterVersion::read_from(&mut input.clone())?;
@@ -327,12 +331,8 @@ impl StoredIdentity {
     }
 
     pub(crate) fn to_write(&self) -> Write {
-        let record = if self.format.version == ClusterVersion::INITIAL {
-            codec::wrap_record(codec::Kind::NodeIdentity, &self.encode())
-        } else {
-            let payload = [self.format.encode(), self.encode()].concat();
-            codec::wrap_record_as(codec::VERSIONED_IDENTITY_FORMAT, codec::Kind::NodeIdentity, &payload)
-        };
+        let payload = [self.format.encode(), self.encode()].concat();
+        let record = codec::wrap_record_as(codec::VERSIONED_IDENTITY_FORMAT, codec::Kind::NodeIdentity, &payload);
         Write::Put(Column::Meta, keys::node_identity(), record)
     }
 
@@ -347,7 +347,7 @@ impl StoredIdentity {
     }
 }
 
-/// An empty identity record of format 0, which the first release rejects too.
+/// An empty identity record of format 0, which every release rejects.
 fn restore_marker() -> Bytes {
     codec::wrap_record_as(0, codec::Kind::NodeIdentity, &[])
 }

@@ -12,10 +12,10 @@ use kindred_core::limits::{ACCOUNT_PAYLOAD_KEPT_MS, MOVE_TIMEOUT_MS};
 use kindred_core::migration::account::{MoveStep, StepTarget, pending_steps, resolve_staged, staging_steps};
 use kindred_core::model::{DirectoryEntry, DirectoryState};
 use kindred_core::mutant;
+use kindred_core::outcome::{Aggregate, Effect, OutboxItem, Outcome, Reply};
+use kindred_core::state::{Key, ReadError, Record, Shard, View};
 use kindred_core::state_machine::command::Command;
-use kindred_core::state_machine::outcome::{Aggregate, Effect, OutboxItem, Outcome, Reply};
 use kindred_core::state_machine::query::{Query, is_aborted};
-use kindred_core::state_machine::state::{Key, ReadError, Record, Shard, View};
 use kindred_wire::routing::account_routing;
 use kindred_wire::shards::{Consistency, ShardData};
 use tokio::task::JoinSet;
@@ -286,8 +286,8 @@ impl MigrationDriver<'_> {
 
 #[cfg(test)]
 mod tests {
+    use kindred_core::state::Change;
     use kindred_core::state_machine::memory::Memory;
-    use kindred_core::state_machine::state::Change;
 
     use super::*;
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::id::{RegionIndex, ShardId};
+use kindred_core::outcome::{CommitResult, Reply};
 use kindred_core::state_machine::command::Submission;
-use kindred_core::state_machine::outcome::{CommitResult, Reply};
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::shards::{BoxFuture, Consistency, ReadResult, ShardData, ShardError};
 use parking_lot::Mutex;

@@ -79,7 +79,7 @@ fn notice_account(command: &Command) -> Option<&AccountId> {
 mod tests {
     use kindred_core::id::{ClaimId, RegionIndex, TicketId};
     use kindred_core::model::{DirectoryEntry, DirectoryState, TicketOutcome};
-    use kindred_core::state_machine::outcome::Outcome;
+    use kindred_core::outcome::Outcome;
     use kindred_core::state_machine::query::{Answer, Query};
     use kindred_wire::shards::{Consistency, ShardError};
 

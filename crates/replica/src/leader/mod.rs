@@ -21,10 +21,10 @@ use kindred_core::limits::{
 };
 use kindred_core::model::{Ticket, TicketState};
 use kindred_core::mutant;
+use kindred_core::outcome::Outcome;
+use kindred_core::state::{Key, ReadError, Record, Shard, Timer, View, due_timers};
 use kindred_core::state_machine::apply::link_command;
 use kindred_core::state_machine::command::{Command, Decision, Invocation};
-use kindred_core::state_machine::outcome::Outcome;
-use kindred_core::state_machine::state::{Key, ReadError, Record, Shard, Timer, View, due_timers};
 use kindred_wire::routing::account_routing;
 use kindred_wire::shards::ShardData;
 use tokio::task::JoinSet;

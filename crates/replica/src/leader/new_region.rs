@@ -8,8 +8,8 @@ use kindred_core::crypto::region_keys::Purpose;
 use kindred_core::id::ShardId;
 use kindred_core::migration::slots::SlotMigrationStep;
 use kindred_core::mutant;
+use kindred_core::state::{Key, Record, Shard};
 use kindred_core::state_machine::query::{Answer, Query};
-use kindred_core::state_machine::state::{Key, Record, Shard};
 use kindred_wire::shards::{Consistency, ShardData as _};
 use tokio::time::{sleep, timeout};
 

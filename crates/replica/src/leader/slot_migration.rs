@@ -8,14 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kindred_core::cluster::shard_map::{FIRST_EPOCH, ShardMap, SlotMigration, Stage};
+use kindred_core::cluster::slot_abort::Leftovers;
 use kindred_core::cluster::slots::Slots;
 use kindred_core::id::{RegionIndex, ShardId};
 use kindred_core::limits::{REVOCATION_TTL_MS, SLOT_BATCH_BYTES_MAX, SLOT_BATCH_RECORDS_MAX};
-use kindred_core::migration::abort::Leftovers;
 use kindred_core::migration::slots::{SlotBatch, SlotMigrationStep};
+use kindred_core::state::{Key, ReadError, Shard, View};
 use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::query::Query;
-use kindred_core::state_machine::state::{Key, ReadError, Shard, View};
 use kindred_wire::shards::{Consistency, ShardData as _};
 use tokio::time::{Instant, sleep, timeout};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use kindred_core::id::TicketId;
 use kindred_core::limits::TICK_INTERVAL_MS;
-use kindred_core::state_machine::outcome::Aggregate;
+use kindred_core::outcome::Aggregate;
 use tokio::time::timeout;
 
 use crate::base::codec::Compact as _;

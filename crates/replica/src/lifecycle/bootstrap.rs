@@ -25,12 +25,12 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use kindred_core::cluster::renewal::RenewalInterval;
 use kindred_core::cluster::settings::{FIXED, IN_MEMORY, RENEWAL_INTERVAL, UNSCANNED_TICKETS};
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::env::Env;
 use kindred_core::id::{ClusterId, ShardId};
 use kindred_core::mutant;
 use kindred_store::log_writer::LogWriter;
 use kindred_wire::pb::admin::v1::{BootstrapState, InitReply};
+use kindred_wire::shards::NodeInfo;
 use openraft::errors::{InitializeError, RaftError};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
@@ -46,7 +46,7 @@ use crate::lifecycle::shard_sync::ShardSync;
 use crate::state::shard_map::SharedShardMap;
 use crate::transport::client::{CallError, PROBE_AFTER, PROBE_TIMEOUT, PeerConnection, PeerPool};
 use crate::transport::frames::{Failure, Frame, Kind, PeerError};
-use crate::transport::reports::Reports;
+use crate::transport::reports::{Reports, is_in_window};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
@@ -165,8 +165,12 @@ impl Bootstrap {
                 continue;
             }
             if hello.cluster.is_some() {
-                self.join_cluster_of(&hello).await?;
-                return Ok(());
+                let info = peer.info().ok_or_else(|| lost_connection(&peer))?;
+                match self.join_cluster_of(&hello, &info).await {
+                    Err(error @ Error::ClusterTooOld(_)) => failed = Some(error.into()),
+                    result => return Ok(result?),
+                }
+                continue;
             }
             empty += 1;
         }
@@ -234,17 +238,11 @@ impl Bootstrap {
         let own = self.reports.info();
         let mut version = own.build.supports;
         for peer in self.peers.all() {
-            let lost = || BootstrapBlocked::Peer(peer.name().to_owned(), CallError::ConnectionLost);
-            version = version.min(peer.info().ok_or_else(lost)?.build.supports);
+            version = version.min(peer.info().ok_or_else(|| lost_connection(&peer))?.build.supports);
         }
         mutant!(let version = crate::mutants::ignore_peer_versions(version, own.build.supports));
-        let mut settings = own.settings.only(&FIXED);
-        if version >= ClusterVersion::RENEWAL_INTERVAL {
-            settings = settings.with(RENEWAL_INTERVAL, RenewalInterval::MAX);
-        }
-        if version >= ClusterVersion::HELD_TICKETS {
-            settings = settings.with(UNSCANNED_TICKETS, IN_MEMORY);
-        }
+        let settings =
+            own.settings.only(&FIXED).with(RENEWAL_INTERVAL, RenewalInterval::MAX).with(UNSCANNED_TICKETS, IN_MEMORY);
         let format = DataFormat { version, settings };
         Ok(self.identity.raise_format(&self.log_writer, format).await?)
     }
@@ -274,15 +272,27 @@ impl Bootstrap {
     }
 
     /// If this node is empty and the peer has a cluster, joins it.
-    pub(crate) async fn join_cluster_of(&self, peer: &Hello) -> Result<(), Error> {
+    pub(crate) async fn join_cluster_of(&self, peer: &Hello, info: &NodeInfo) -> Result<(), Error> {
         let Some(cluster) = peer.cluster.filter(|_| self.identity.cluster().is_none()) else { return Ok(()) };
+        if !is_in_window(info) {
+            return Err(Error::ClusterTooOld(peer.name.clone()));
+        }
         self.identity.join(&self.log_writer, peer).await?;
         tracing::info!(%cluster, "joining the cluster of node {}", peer.name);
         Ok(())
     }
 
+    /// A caller of the last release would also accept older binaries, to which this node does not connect.
+    fn may_be_formed_by(&self, caller: &str) -> bool {
+        let Some(info) = self.peers.get(caller).and_then(|peer| peer.info()) else { return false };
+        is_in_window(&info) || self.peers.all().iter().all(|peer| peer.info().is_some())
+    }
+
     /// Handles FORM: joins the cluster and creates a replica of every shard.
-    pub(crate) async fn serve_form(&self, payload: Bytes) -> Result<Bytes, PeerError> {
+    pub(crate) async fn serve_form(&self, caller: &str, payload: Bytes) -> Result<Bytes, PeerError> {
+        if self.identity.cluster().is_none() && !self.may_be_formed_by(caller) {
+            return Err(Failure::Unavailable.into());
+        }
         let cluster = ClusterId::decode(payload)?;
         let to = ClusterIdentity { cluster: Some(cluster), bootstrapping: false };
         self.identity.set_cluster(&self.log_writer, to).await.map_err(|_| Failure::Refused)?;
@@ -321,6 +331,10 @@ enum BootstrapBlocked {
     AwaitingInit,
     #[error(transparent)]
     Replica(#[from] Error),
+}
+
+fn lost_connection(peer: &PeerConnection) -> BootstrapBlocked {
+    BootstrapBlocked::Peer(peer.name().to_owned(), CallError::ConnectionLost)
 }
 
 async fn call_peer(peer: &Arc<PeerConnection>, kind: Kind, payload: Bytes) -> Result<Bytes, BootstrapBlocked> {

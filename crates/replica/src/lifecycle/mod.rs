@@ -17,7 +17,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::disaster_recovery::incarnation;
 use kindred_core::env::Env;
 use kindred_core::id::ShardId;
@@ -253,8 +252,7 @@ impl Lifecycle {
 
     async fn store_verdict(&self, shard: ShardId, cause: &str) -> Result<(), Error> {
         let Some(replica) = self.stored_id(shard)? else { return Ok(()) };
-        let may_write = self.identity.cluster_version() >= ClusterVersion::RECORDED_SETTINGS;
-        if may_write && self.check_verdict(shard, replica).is_ok() {
+        if self.check_verdict(shard, replica).is_ok() {
             let verdict = Verdict { replica, cause: cause.to_owned() };
             self.log_writer.write(vec![put_meta(shard, MetaKey::Diverged, &verdict)]).await?;
         }

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use kindred_core::env::Env;
 use kindred_core::mutants;
+use kindred_core::state::{Key, Timer};
 use kindred_core::state_machine::command::Entry;
-use kindred_core::state_machine::state::{Key, Timer};
 use kindred_store::engine::{Batch, Durability, Engine, Read};
 use kindred_store::keys;
 use parking_lot::Mutex;

@@ -65,7 +65,7 @@ impl Handshakes {
         }
         // Join the caller's cluster, so that a wiped node does not bootstrap a second one.
         if let Some(hello) = &accepted
-            && let Err(error) = self.bootstrap.join_cluster_of(hello).await
+            && let Err(error) = self.bootstrap.join_cluster_of(hello, &report.info).await
         {
             tracing::warn!(%error, peer = hello.name, "cannot join the caller's cluster");
         }
@@ -110,6 +110,7 @@ impl Handshakes {
     /// Why the cluster rejects the caller, if it does.
     pub(super) fn ban_reason(&self, caller: &Hello, info: &NodeInfo) -> Option<String> {
         let banned = self.registry.latest().ban_reason(&caller.name, caller.node_id).map(|ban| ban.to_string());
-        banned.or_else(|| self.reports.too_old_reason(&caller.name, info))
+        // An empty node speaks for no cluster. Its SHUT_OUT would take the nodes of an older cluster out of service.
+        banned.or_else(|| self.identity.cluster().and_then(|_| self.reports.too_old_reason(&caller.name, info)))
     }
 }

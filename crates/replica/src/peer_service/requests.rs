@@ -64,7 +64,7 @@ impl Requests {
             Kind::Join => return self.joins.serve_join(shard, caller, payload).await,
             Kind::MayLeave => return self.shards.serve_may_leave(shard, payload).await,
             Kind::MayRebuild => return serve_may_rebuild(&self.leaders.router).await,
-            Kind::Form => return self.bootstrap.serve_form(payload).await,
+            Kind::Form => return self.bootstrap.serve_form(caller, payload).await,
             Kind::Heard => return self.exchange.serve_ack_query(payload).await,
             Kind::Changes => return self.shards.serve_changes(shard, caller, payload).await,
             Kind::TicketsEnded => {

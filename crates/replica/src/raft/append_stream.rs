@@ -1,10 +1,10 @@
 //! A leader's pipelined stream of appends to one replica.
 //!
-//! openraft sends each entry to every follower, and announces each commit with an append without entries. From cluster
-//! version 2 on, the stream holds back what no commit waits for: commit notifications, and the entries of a
-//! [standby](crate::raft::pacing). It merges them with the requests that follow, and sends the result with the next
-//! request that cannot wait, or in the next slot. openraft matches responses to requests by log id, so one response
-//! serves all the requests that were merged.
+//! openraft sends each entry to every follower, and announces each commit with an append without entries. The stream
+//! holds back what no commit waits for: commit notifications, and the entries of a [standby](crate::raft::pacing). It
+//! merges them with the requests that follow, and sends the result with the next request that cannot wait, or in the
+//! next slot. openraft matches responses to requests by log id, so one response serves all the requests that were
+//! merged.
 //!
 //! Followers, and the watches and revocation feeds that they serve, learn of a commit up to one slot later. Heartbeats
 //! use another stream and are never held back.
@@ -117,10 +117,7 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
     fn may_hold(&self, request: &Append) -> bool {
         let is_notification = request.entries.is_empty();
         let is_small = request.entries.len() < HELD_ENTRIES_MAX && append_bytes(request) < LARGE_APPEND_BYTES;
-        !self.closed
-            && self.follows_commands
-            && self.target.may_defer_commits()
-            && (is_notification || (is_small && self.target.is_standby()))
+        !self.closed && self.follows_commands && (is_notification || (is_small && self.target.is_standby()))
     }
 
     async fn next_event(&mut self) -> Event {
@@ -193,7 +190,7 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
             (self.closed, self.unsent) = (true, None);
             self.in_flight.clear();
         } else if let Some(last_entry) = sent.and_then(|sent| sent.last_entry) {
-            self.target.set_standby(self.committed >= Some(last_entry) && self.target.may_defer_commits());
+            self.target.set_standby(self.committed >= Some(last_entry));
         }
         result
     }

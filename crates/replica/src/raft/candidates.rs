@@ -3,8 +3,8 @@
 //! Two voters whose election timers fire within their one-way delay grant each other's pre-vote, and would then split
 //! the vote. Each receives the other's request before the response to its own, so the worse candidate can withdraw: it
 //! treats the grants of its round as refusals, which is always safe. A split vote would cost another election timeout,
-//! and is common between distant regions. Votes can still split if messages are reordered, among five voters at
-//! unequal distances, or with a binary that supports only cluster version 1.
+//! and is common between distant regions. Votes can still split if messages are reordered, or among five voters at
+//! unequal distances.
 
 use std::cmp::Reverse;
 use std::sync::Arc;

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::{Stream, StreamExt as _};
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::mutant;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::base::{BoxFuture, BoxStream};
@@ -69,7 +68,7 @@ fn encode_append(request: &AppendEntriesRequest<Types>, current_at: Option<Insta
 }
 
 /// Decodes an append and the age of its commit index. The age is `None` if unknown, or if the leader has not committed
-/// an entry in its own term, which leaders of earlier releases do not check.
+/// an entry in its own term.
 pub fn decode_append(mut payload: Bytes) -> Result<(AppendEntriesRequest<Types>, Option<u64>), Malformed> {
     let age_ms = u32::read_from(&mut payload)?;
     let request = AppendEntriesRequest::decode(payload)?;
@@ -140,10 +139,6 @@ impl RaftClient {
     /// A time at which the shard had acknowledged no write beyond the request's commit index.
     pub(super) fn current_at(&self, request: &AppendEntriesRequest<Types>) -> Option<Instant> {
         QuorumAck::latest(self.raft.get()?)?.confirms(request.leader_commit?.index)
-    }
-
-    pub(super) fn may_defer_commits(&self) -> bool {
-        self.peers.cluster_version() >= ClusterVersion::DEFERRED_COMMITS
     }
 
     pub(super) fn is_standby(&self) -> bool {

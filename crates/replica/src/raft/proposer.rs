@@ -7,12 +7,11 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kindred_core::cluster::features::Feature;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::env::Env;
 use kindred_core::mutant;
+use kindred_core::outcome::CommitResult;
 use kindred_core::state_machine::command::{Entry, Invocation};
-use kindred_core::state_machine::outcome::CommitResult;
 use kindred_store::codec::encode_entry;
 use kindred_wire::shards::ShardError;
 use metrics::Histogram;
@@ -174,23 +173,20 @@ impl Proposer {
         };
         mutant!(let elapsed_ms = crate::mutants::use_wall_clock(elapsed_ms, &mut self.previous_wall_ms, &self.env));
         self.previous = Some((term, now_ms));
-        let records_events = self.identity.cluster_has_reached(ClusterVersion::EVENTS);
-        let is_version_5 = self.identity.cluster_has_reached(ClusterVersion::REMOVALS);
+        let has_removal_rules = self.identity.cluster_has_reached(ClusterVersion::REMOVALS);
         let wall_ms = self.env.clock.wall_ms();
         Some(Entry {
             elapsed_ms,
             wall_ms,
-            steady_wall_ms: if is_version_5 { wall_ms.min(now_ms.saturating_add(self.wall_offset_ms)) } else { 0 },
-            is_version_5,
+            steady_wall_ms: if has_removal_rules { wall_ms.min(now_ms.saturating_add(self.wall_offset_ms)) } else { 0 },
+            has_removal_rules,
             entropy: self.env.random(),
             assigns_status_indexes: true,
-            is_compact: self.identity.cluster_version() >= ClusterVersion::COMPACT_TICKETS
-                && self.identity.has_feature(Feature::LinkingPolicies),
-            event_retention_ms: if records_events { self.event_retention_ms } else { 0 },
+            is_compact: true,
+            event_retention_ms: self.event_retention_ms,
             commands,
-            is_version_4: self.identity.cluster_has_reached(ClusterVersion::ACCESS_REVOCATION),
-            has_lock_events: self.has_lock_events
-                && self.identity.cluster_has_reached(ClusterVersion::ACCESS_REVOCATION),
+            has_revocation_rules: true,
+            has_lock_events: self.has_lock_events,
         })
     }
 }

@@ -6,9 +6,8 @@ use std::sync::Arc;
 
 use futures::{Stream, StreamExt as _};
 use kindred_core::mutant;
-use kindred_core::state_machine::apply::apply;
-use kindred_core::state_machine::outcome::Aggregate;
-use kindred_core::state_machine::state::ApplyResult;
+use kindred_core::outcome::Aggregate;
+use kindred_core::state_machine::apply::{ApplyResult, apply};
 use kindred_store::codec::decode_entry;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};

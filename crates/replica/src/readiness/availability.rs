@@ -15,7 +15,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::ShardId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -212,12 +211,9 @@ impl AvailabilityMonitor {
             // Without a membership, any node may be a voter.
             voters = peers.iter().map(|peer| peer.name()).chain([self.identity.name.as_str()]).collect();
         }
-        let others = || peers.iter().filter(|peer| voters.contains(&peer.name()));
-        // The first release does not report on its replicas, and DNS may wrongly deny a node that was just upgraded.
-        let has_old_voter =
-            others().filter_map(|peer| peer.info()).any(|info| info.build.supports == ClusterVersion::INITIAL);
-        let silent = others().filter(|peer| peer.info().is_none() && !peer.is_down()).count();
-        if has_old_voter || 2 * silent > voters.len() { Quorum::Unknown } else { Quorum::Lost }
+        let others = peers.iter().filter(|peer| voters.contains(&peer.name()));
+        let silent = others.filter(|peer| peer.info().is_none() && !peer.is_down()).count();
+        if 2 * silent > voters.len() { Quorum::Unknown } else { Quorum::Lost }
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use kindred_core::disaster_recovery::incarnation;
 use kindred_core::limits::CODE_TICKET_TTL_MS;
-use kindred_core::state_machine::state::{Shard, Timer};
+use kindred_core::state::{Shard, Timer};
 use kindred_store::engine::Engine;
 use kindred_store::state::StateView;
 use openraft::Instant as _;

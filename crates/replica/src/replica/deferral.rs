@@ -1,10 +1,9 @@
 //! The commands that wait to share the shard's next entry instead of causing one.
 
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::model::TicketOutcome;
+use kindred_core::outcome::Effect;
+use kindred_core::state::{Key, Record, View as _};
 use kindred_core::state_machine::command::Command;
-use kindred_core::state_machine::outcome::Effect;
-use kindred_core::state_machine::state::{Key, Record, View as _};
 use kindred_wire::shards::may_linger;
 
 use crate::raft::batching::Delay;
@@ -13,7 +12,7 @@ use crate::replica::Replica;
 pub(super) fn delay_of(replica: &Replica, command: &Command) -> Delay {
     if is_deferrable(replica, command) {
         Delay::Defer
-    } else if may_linger(command, replica.identity.cluster_version()) {
+    } else if may_linger(command) {
         Delay::Linger
     } else {
         Delay::None
@@ -26,7 +25,7 @@ fn is_deferrable(replica: &Replica, command: &Command) -> bool {
         // The scan that follows starts the entry. A handover waits for its last few tickets.
         Command::StoreTicket(_) => true,
         Command::AckEffects { .. } => true,
-        Command::Settle { ticket, outcome: TicketOutcome::Linked(_) } if defers_settlements(replica) => {
+        Command::Settle { ticket, outcome: TicketOutcome::Linked(_) } => {
             let found = replica.state.read(|view, _| view.get(&Key::Ticket(*ticket)));
             matches!(found, Ok(Some(Record::Ticket(ticket))) if ticket.awaited_regional_account().is_some())
         }
@@ -37,9 +36,5 @@ fn is_deferrable(replica: &Replica, command: &Command) -> bool {
 /// Whether the target of an effect in this replica's outbox will defer it.
 pub(crate) fn is_deferred_at_target(replica: &Replica, effect: &Effect) -> bool {
     let Effect::Settle { ticket, outcome: TicketOutcome::Linked(_) } = effect else { return false };
-    replica.home == Some(ticket.region()) && defers_settlements(replica)
-}
-
-fn defers_settlements(replica: &Replica) -> bool {
-    replica.identity.cluster_version() >= ClusterVersion::DEFERRED_SETTLEMENT
+    replica.home == Some(ticket.region())
 }

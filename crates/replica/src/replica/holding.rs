@@ -6,16 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use kindred_core::cluster::features::Feature;
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::TicketId;
 use kindred_core::limits::ENTRY_COMMANDS_MAX;
 use kindred_core::model::{Method, Rejection, Ticket};
 use kindred_core::mutant;
+use kindred_core::outcome::{Aggregate, CommitResult, Outcome};
+use kindred_core::state::{Key, ReadError, Shard, View};
 use kindred_core::state_machine::command::{Command, Invocation};
-use kindred_core::state_machine::outcome::{Aggregate, CommitResult, Outcome};
 use kindred_core::state_machine::properties::Scope;
-use kindred_core::state_machine::state::{Key, ReadError, Shard, View};
 use parking_lot::MutexGuard;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -124,10 +122,7 @@ impl<'a> Holder<'a> {
     }
 
     fn is_enabled(self) -> bool {
-        let identity = &self.0.identity;
-        identity.cluster_version() >= ClusterVersion::HELD_TICKETS
-            && identity.has_feature(Feature::LinkingPolicies)
-            && self.tickets().is_enabled
+        self.tickets().is_enabled
     }
 
     /// Whether the node is shutting down, or the ticket's slot is about to migrate.

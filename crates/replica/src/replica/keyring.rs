@@ -3,18 +3,23 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
 
+use kindred_core::cluster::new_region;
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::crypto::region_keys::{KeyStep, Purpose, RegionKeys};
 use kindred_core::crypto::ticket_keys::TicketKeys;
 use kindred_core::id::{RegionIndex, RegionKeyId, ShardId, Signature};
+use kindred_core::state::{Key, Record};
 use kindred_core::state_machine::query::{Answer, Query};
+use kindred_store::engine::Engine;
 use kindred_wire::shards::{Consistency, ShardData};
 use kindred_wire::token::signing::Vault;
 use parking_lot::RwLock;
 use tokio::time::timeout;
 
+use crate::error::Error;
 use crate::replica::internal::STEP_TIMEOUT;
 use crate::state::shard_map::SharedShardMap;
+use crate::state::stored::stored_record;
 
 pub(crate) struct Keyring {
     vault: Arc<dyn Vault>,
@@ -151,4 +156,20 @@ pub(crate) async fn fetch_from_leader(shards: &dyn ShardData) -> Option<RegionKe
         Answer::RegionKeys(keys) => Some(keys),
         _ => None,
     }
+}
+
+/// The region keys in a stopped node's copy of the metadata shard. `None` if that has none.
+pub(crate) fn stored_keyring(
+    engine: &dyn Engine,
+    map: &ShardMap,
+    vault: Arc<dyn Vault>,
+) -> Result<Option<Arc<Keyring>>, Error> {
+    let Some(Record::RegionKeys(keys)) = stored_record(engine, map, &Key::RegionKeys)? else { return Ok(None) };
+    let latest = match stored_record(engine, map, &Key::Map)? {
+        Some(Record::Map(stored)) if new_region::has_any(&stored) => *stored,
+        _ => map.clone(),
+    };
+    let keyring = Keyring::new(vault, SharedShardMap::new(latest));
+    keyring.load(&keys);
+    Ok(Some(keyring))
 }

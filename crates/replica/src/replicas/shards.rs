@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kindred_core::cluster::features::Feature;
 use kindred_core::cluster::instance::Instance;
 use kindred_core::cluster::membership::ShardStatus;
 use kindred_core::cluster::registry::Registry;
@@ -13,8 +12,8 @@ use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::crypto::signatures::SignedMessage;
 use kindred_core::crypto::ticket_keys::TicketKeys;
 use kindred_core::id::{ClusterId, RegionIndex, ShardId};
+use kindred_core::outcome::{Aggregate, CommitResult};
 use kindred_core::state_machine::command::Submission;
-use kindred_core::state_machine::outcome::{Aggregate, CommitResult};
 use kindred_core::state_machine::query::Query;
 use kindred_wire::pb::admin::v1::{
     HoldBackupReply, HoldBackupRequest, OpenBackupReply, ReadBackupReply, ReadBackupRequest,
@@ -96,10 +95,6 @@ impl ClusterView for Replicas {
 
     fn cluster_version(&self) -> ClusterVersion {
         self.view.cluster_version()
-    }
-
-    fn has_feature(&self, feature: Feature) -> bool {
-        self.view.has_feature(feature)
     }
 
     fn registry(&self) -> Arc<Registry> {

@@ -81,7 +81,6 @@ pub(super) fn spawn_cluster_tasks(
     let keys =
         KeyManager { keyring: base.keyring.clone(), running: host.running.clone(), router: routing.router.clone() };
     let balancer = Balancer {
-        identity: base.identity.clone(),
         shard_map: base.shard_map.clone(),
         peers: base.peers.clone(),
         running: host.running.clone(),
@@ -99,7 +98,6 @@ pub(super) fn spawn_cluster_tasks(
         reports: base.reports.clone(),
     };
     let splitter = Splitter {
-        identity: base.identity.clone(),
         shard_map: base.shard_map.clone(),
         peers: base.peers.clone(),
         running: host.running.clone(),

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kindred_core::id::ShardId;
-use kindred_core::state_machine::state::Key;
+use kindred_core::state::Key;
 use kindred_store::codec::Malformed;
-use kindred_store::keys;
 use kindred_wire::pb::admin::v1::{BackupChunk, BackupHeader, BackupRecord, BackupShardSummary};
 
 use super::verify::{BackupSummary, damaged, decode, summarize};
 use crate::error::Error;
+use crate::legacy;
 
 /// What a per-shard backup holds, as known without reading any shard.
 #[derive(Clone, Debug)]
@@ -32,10 +32,8 @@ impl Manifest {
     pub fn check_shard(&self, verifier: ShardVerifier) -> Result<(), Error> {
         let mut found = verifier.finish();
         let listed = self.shards.get(&ShardId(found.shard));
-        // The manifests of releases 0.3.0 and 0.4.0 lack the shard's header.
-        let is_header = |record: &BackupRecord| keys::parse_record(&record.key) == Ok(Key::Shard);
-        if listed.is_some_and(|listed| !listed.shared_records.iter().any(is_header)) {
-            found.shared_records.retain(|record| !is_header(record));
+        if let Some(listed) = listed {
+            legacy::omit_unlisted_header(&mut found, listed);
         }
         match listed == Some(&found) {
             true => Ok(()),

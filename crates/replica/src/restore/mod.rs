@@ -34,6 +34,7 @@ use crate::disaster_recovery::{Progress, RecoveryReport, unrecoverable};
 use crate::error::Error;
 use crate::identity::incarnation::{Incarnation, Incarnations};
 use crate::identity::{ClusterIdentity, DataFormat, StoredIdentity, random_id};
+use crate::legacy;
 use crate::state::FIRST_GENERATION;
 
 pub use manifest::{Manifest, ShardVerifier};
@@ -76,7 +77,7 @@ pub fn can_restore_into(engine: &dyn Engine) -> Result<bool, Error> {
 /// Returns [`Error::Unrecoverable`] with the setting or the region key that does not fit.
 pub fn plan_restore(backup: &BackupSummary, target: &RestoreTarget) -> Result<u64, Error> {
     let mut settings = target.settings.recorded();
-    if backup.cluster_version >= ClusterVersion::RECORDED_SETTINGS {
+    if legacy::records_regions(backup.cluster_version) {
         settings = settings.with_regions_of(&backup.settings);
     }
     if let Some(difference) = settings.differences(&backup.settings).next() {
@@ -183,7 +184,7 @@ fn reconcile(
     let Some(metadata) = map.metadata_shard() else { return Ok(()) };
     rebuild.edit_registry(metadata, |registry| {
         registry.archive = target.archive.clone().filter(|_| registry.cluster_version >= ClusterVersion::ARCHIVE);
-        if target.is_drill && registry.cluster_version >= ClusterVersion::RECORDED_SETTINGS {
+        if target.is_drill {
             registry.settings.0.insert(DRILL.to_owned(), true.to_string());
         }
     })
@@ -191,12 +192,9 @@ fn reconcile(
 
 /// A new node of the backed-up cluster, still in the backup's incarnation.
 fn identity(backup: &BackupSummary, target: &RestoreTarget, env: &Env) -> StoredIdentity {
-    let format = match backup.cluster_version {
-        ClusterVersion::INITIAL => DataFormat::default(),
-        version => DataFormat { version, settings: backup.settings.of_data_dir() },
-    };
+    let stored = DataFormat { version: backup.cluster_version, settings: backup.settings.of_data_dir() };
     StoredIdentity {
-        format,
+        format: legacy::raised(stored, &target.settings),
         node_id: random_id(env),
         name: target.name.clone(),
         cluster_identity: ClusterIdentity { cluster: Some(backup.cluster), bootstrapping: false },

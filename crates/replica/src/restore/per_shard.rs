@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use kindred_core::env::Env;
 use kindred_core::id::ShardId;
-use kindred_core::state_machine::state::{Key, Record};
+use kindred_core::state::{Key, Record};
 use kindred_store::engine::Engine;
 use kindred_store::state::writes;
 use kindred_wire::pb::admin::v1::BackupChunk;
@@ -63,7 +63,7 @@ pub fn restore_shards(
     }
     reconcile(&mut rebuild, replay, &needed, target)?;
     if let Some((placement, metadata)) = placement.zip(backup.map.metadata_shard()) {
-        rebuild.edit_registry(metadata, |registry| placement.record(registry, &backup.registry, metadata))?;
+        rebuild.edit_registry(metadata, |registry| placement.record(registry, metadata))?;
     }
     rebuild.activate()
 }

@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use kindred_core::cluster::assignment::Assignment;
 use kindred_core::cluster::registry::Registry;
 use kindred_core::cluster::slots::Slots;
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::crypto::canonical::sha256;
 use kindred_core::id::{RegionIndex, ShardId};
 use kindred_core::limits::VOTERS_DEFAULT;
@@ -56,15 +55,12 @@ impl Placement {
         Self { id, shards }
     }
 
-    /// Enters the placement in the restored node registry. `before` is the registry in the backup.
-    pub(super) fn record(&self, registry: &mut Registry, before: &Registry, metadata: ShardId) {
+    /// Enters the placement in the restored node registry.
+    pub(super) fn record(&self, registry: &mut Registry, metadata: ShardId) {
         // These entries describe other data directories. The nodes announce themselves when they start.
         registry.nodes.retain(|name, _| !self.shards.contains_key(name));
-        // Without assignments, every node would start to copy every shard. That is right for three nodes, and for an
-        // upgraded cluster that has not enabled automatic placement (I25).
-        let may_assign = before.cluster_version >= ClusterVersion::PARTIAL_PLACEMENT
-            && (before.is_partial() || !before.settings.is_upgraded());
-        if !may_assign || self.shards.len() <= usize::from(VOTERS_DEFAULT) {
+        // Without assignments, every node would start to copy every shard. That is right for three nodes.
+        if self.shards.len() <= usize::from(VOTERS_DEFAULT) {
             return;
         }
         for (name, shards) in &self.shards {

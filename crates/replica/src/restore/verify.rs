@@ -13,7 +13,7 @@ use kindred_core::crypto::region_keys::RegionKeys;
 use kindred_core::disaster_recovery::incarnation;
 use kindred_core::id::{ClusterId, ShardId, Slot};
 use kindred_core::limits::INCARNATIONS_MAX;
-use kindred_core::state_machine::state::{Key, Record, Shard};
+use kindred_core::state::{Key, Record, Shard};
 use kindred_store::{codec, keys};
 use kindred_wire::pb::admin::v1::take_backup_reply::Part;
 use kindred_wire::pb::admin::v1::{

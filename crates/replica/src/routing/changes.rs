@@ -14,7 +14,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use kindred_core::id::{ShardId, TicketId};
-use kindred_core::state_machine::outcome::Aggregate;
+use kindred_core::outcome::Aggregate;
 use kindred_wire::shards::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};

@@ -5,14 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_wire::routing::health::{HEALTH_BYTES_MAX, HealthObserver, HealthReply, HealthRequest, ObserverSlot};
 use kindred_wire::routing::subscribers::{AckQuery, AckReport, Subscribers};
 use kindred_wire::shards::{BoxFuture, PeerExchange};
 use prost::Message;
 
 use crate::base::codec::{Compact as _, read_list, write_list};
-use crate::transport::client::{PeerConnection, PeerPool};
+use crate::transport::client::PeerPool;
 use crate::transport::frames::{Failure, Frame, Kind, PeerError};
 
 /// How long a peer may wait for gateways to acknowledge a revocation before it responds.
@@ -54,7 +53,7 @@ impl Exchange {
     }
 
     async fn query_peer_health(&self, peer: &str, request: HealthRequest) -> Option<HealthReply> {
-        let peer = self.peers.get(peer).filter(|peer| knows_frame(peer))?;
+        let peer = self.peers.get(peer).filter(|peer| peer.info().is_some())?;
         let frame = Frame::to_node(Kind::Health, request.encode_to_vec().into());
         decode_bounded(peer.call(frame, HEALTH_TIMEOUT).await.ok()?)
     }
@@ -79,18 +78,12 @@ impl PeerExchange for Exchange {
 
     fn health_peers(&self) -> BTreeMap<String, bool> {
         // The pool has a connection for every node that is not decommissioned, whether or not it is up.
-        self.peers.all().iter().map(|peer| (peer.name().to_owned(), knows_frame(peer))).collect()
+        self.peers.all().iter().map(|peer| (peer.name().to_owned(), peer.info().is_some())).collect()
     }
 
     fn peer_health(&self, peer: String, request: HealthRequest) -> BoxFuture<'_, Option<HealthReply>> {
         Box::pin(async move { self.query_peer_health(&peer, request).await })
     }
-}
-
-/// Whether the peer is connected and its binary has KIND_HEALTH. The frame stores nothing, so it does not have to wait
-/// for the cluster version.
-fn knows_frame(peer: &PeerConnection) -> bool {
-    peer.info().is_some_and(|info| info.build.supports >= ClusterVersion::LINKING_POLICY)
 }
 
 fn decode_bounded<M: Message + Default>(payload: Bytes) -> Option<M> {

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use kindred_core::id::ShardId;
 use kindred_core::mutant;
-use kindred_core::state_machine::state::Shard;
+use kindred_core::state::Shard;
 use kindred_store::engine::{Batch, Column, Durability, Write};
 use kindred_store::keys::{self, MetaKey};
 use kindred_store::state::StateView;

@@ -9,12 +9,12 @@ use kindred_core::id::{RegionIndex, TicketId};
 use kindred_core::limits::{HELD_TICKETS_MAX, PROPOSE_WITHIN_MS_MAX, SHARD_TIME_STEP_MS_MAX, UNSCANNED_TICKET_KEPT_MS};
 use kindred_core::model::{Ticket, TicketState};
 use kindred_core::mutant;
+use kindred_core::outcome::{Outcome, Reply};
+use kindred_core::state::{Key, ReadError, Record, Shard};
 use kindred_core::state_machine::apply::apply;
 use kindred_core::state_machine::command::{Command, Entry, Invocation};
 use kindred_core::state_machine::events::Event;
 use kindred_core::state_machine::memory::Memory;
-use kindred_core::state_machine::outcome::{Outcome, Reply};
-use kindred_core::state_machine::state::{Key, ReadError, Record, Shard};
 use tokio::time::Instant;
 
 /// The shard time within which a queued command is applied, if it ever is.
@@ -186,8 +186,8 @@ impl HeldTickets {
             assigns_status_indexes: true,
             is_compact: true,
             event_retention_ms: 0,
-            is_version_4: true,
-            is_version_5: false,
+            has_revocation_rules: true,
+            has_removal_rules: false,
             steady_wall_ms: 0,
             has_lock_events: false,
             commands: vec![invocation.clone()],

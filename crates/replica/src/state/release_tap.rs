@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use kindred_core::id::AccountId;
-use kindred_core::state_machine::state::{Change, Key};
+use kindred_core::state::{Change, Key};
 use kindred_store::engine::Column;
 use kindred_store::keys;
 use parking_lot::Mutex;

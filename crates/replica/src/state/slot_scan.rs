@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 
 use kindred_core::cluster::slots::Slots;
 use kindred_core::id::Slot;
-use kindred_core::state_machine::state::{Key, ReadError};
+use kindred_core::state::{Key, ReadError};
 use kindred_store::engine::{Column, Write};
 use kindred_store::keys;
 use parking_lot::Mutex;

@@ -2,15 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::id::ShardId;
+use kindred_core::state::{Key, Record, View as _};
 use kindred_store::engine::{Batch, Column, Engine, Write};
 use kindred_store::keys::{self, MetaKey};
+use kindred_store::state::StateView;
 
 use crate::base::codec::compact_struct;
 use crate::base::types::{LogId, Member, Membership, StoredMembership, Vote};
 use crate::error::Error;
 use crate::state::AppliedMeta;
-use crate::state::meta::put_meta;
+use crate::state::meta::{put_meta, read_meta};
 
 /// The stored verdict on a diverged replica. It names the replica, since a recovery keeps the shard's other records.
 pub(crate) struct Verdict {
@@ -44,4 +47,11 @@ pub(crate) fn single_voter_batch(
         put_meta(shard, MetaKey::Committed, &last),
         put_meta(shard, MetaKey::Applied, &AppliedMeta { generation, applied: Some(last), membership }),
     ])
+}
+
+/// A record in a stopped node's copy of the metadata shard, which may be out of date.
+pub(crate) fn stored_record(engine: &dyn Engine, map: &ShardMap, key: &Key) -> Result<Option<Record>, Error> {
+    let Some(shard) = map.metadata_shard() else { return Ok(None) };
+    let Some(applied) = read_meta::<AppliedMeta>(engine, shard, MetaKey::Applied)? else { return Ok(None) };
+    Ok(StateView::new(engine, shard, applied.generation).get(key)?)
 }

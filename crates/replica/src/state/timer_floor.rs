@@ -6,8 +6,9 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use kindred_core::account::lifetime::WALL_TIMERS_FROM_MS;
 use kindred_core::mutant;
-use kindred_core::state_machine::state::{Change, Key, ReadError, Timer, WALL_TIMERS_FROM_MS};
+use kindred_core::state::{Change, Key, ReadError, Timer};
 use kindred_store::state::StateView;
 
 /// The floors of one generation of a replica's state, one for each clock. They start at 0 and are not stored.

@@ -3,6 +3,7 @@
 pub(crate) mod client;
 pub(crate) mod direct_addresses;
 pub(crate) mod frames;
+pub(crate) mod inquiry;
 pub(crate) mod peer_clock;
 pub(crate) mod reports;
 mod round_trip;

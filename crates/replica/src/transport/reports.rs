@@ -40,15 +40,14 @@ pub(crate) struct PeerReport {
 }
 
 impl PeerReport {
-    /// Decodes the `report` field of a frame, which the first release leaves empty.
+    /// Decodes the `report` field of a frame.
     pub(crate) fn decode(report: &Bytes) -> Option<Self> {
-        let is_first_release = report.is_empty();
         let report = NodeReport::decode(report.clone()).ok()?;
         let supports = ClusterVersion(report.supported_version);
         let build = Build { version: report.version, commit: report.commit, supports };
         let info = NodeInfo {
-            build: if is_first_release { Build::first_release() } else { build },
-            cluster_version: ClusterVersion(report.cluster_version).max(ClusterVersion::INITIAL),
+            build,
+            cluster_version: ClusterVersion(report.cluster_version),
             settings: Settings(report.settings),
             is_short_of_disk: report.is_short_of_disk,
             has_wrong_keys: report.has_wrong_keys,
@@ -142,17 +141,14 @@ impl Reports {
 
     /// Until its data directory records the regions, a node takes them from an accepted peer whose directory does.
     pub(crate) fn adopt_regions_of(&self, peer: &NodeInfo) {
-        if !records_settings(self.identity.cluster_version()) && records_settings(peer.cluster_version) {
+        if !records_settings(self.identity.recorded_version()) && records_settings(peer.cluster_version) {
             self.adopt_regions(&peer.settings);
         }
     }
 
     /// Describes a fixed setting on which this node and the peer differ, unless the handshake resolves it.
     pub(crate) fn settings_conflict(&self, name: &str, peer: &NodeInfo) -> Option<String> {
-        let one_adopts = match records_settings(self.identity.cluster_version()) {
-            true => !records_settings(peer.cluster_version) && peer.build.supports >= ClusterVersion::ADDED_REGIONS,
-            false => records_settings(peer.cluster_version),
-        };
+        let one_adopts = records_settings(self.identity.recorded_version()) != records_settings(peer.cluster_version);
         let own = if one_adopts { self.settings().with_regions_of(&peer.settings) } else { self.settings() };
         own.conflict(&peer.settings).map(|conflict| conflict.describe("on this node", &format!("on node {name}")))
     }
@@ -160,7 +156,7 @@ impl Reports {
     pub(crate) fn info(&self) -> NodeInfo {
         NodeInfo {
             build: self.build.clone(),
-            cluster_version: self.identity.cluster_version(),
+            cluster_version: self.identity.recorded_version(),
             settings: self.settings(),
             is_short_of_disk: self.source.is_short_of_disk(),
             has_wrong_keys: self.source.has_wrong_keys(),
@@ -220,13 +216,9 @@ impl Reports {
 
     /// Why a peer's binary cannot take part in this node's cluster, if it cannot.
     pub(crate) fn too_old_reason(&self, name: &str, peer: &NodeInfo) -> Option<String> {
-        let supported = peer.build.supports;
         let needed = self.identity.cluster_version();
-        (supported < needed).then(|| {
-            format!(
-                "the binary of node {name} is too old: it supports cluster version {supported}, but the cluster has \
-                 version {needed}; upgrade it"
-            )
+        (peer.build.supports < needed).then(|| {
+            format!("the binary of node {name} is too old: it does not support cluster version {needed}; upgrade it")
         })
     }
 
@@ -236,6 +228,12 @@ impl Reports {
     }
 }
 
+/// Whether the peer's cluster, if it has one, is known to have reached the previous cluster version. A peer of the last
+/// release may still be in an older one, whose members would apply this node's entries differently.
+pub(crate) fn is_in_window(peer: &NodeInfo) -> bool {
+    peer.cluster_version >= ClusterVersion::PREVIOUS || peer.build.supports > ClusterVersion::PREVIOUS
+}
+
 fn records_settings(version: ClusterVersion) -> bool {
-    version >= ClusterVersion::RECORDED_SETTINGS
+    version >= ClusterVersion::PREVIOUS
 }

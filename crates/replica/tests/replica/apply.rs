@@ -26,8 +26,8 @@ fn large_entry(index: u64) -> LogEntry {
         is_compact: true,
         event_retention_ms: 0,
         commands: vec![tick; 256],
-        is_version_4: false,
-        is_version_5: false,
+        has_revocation_rules: false,
+        has_removal_rules: false,
         steady_wall_ms: 0,
         has_lock_events: false,
     };

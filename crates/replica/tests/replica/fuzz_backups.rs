@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use kindred_core::cluster::settings::Settings;
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::id::ShardId;
-use kindred_core::state_machine::state::{Key, Record};
+use kindred_core::state::{Key, Record};
 use kindred_replica::restore::verify_backup;
 use kindred_store::{codec, keys};
 use kindred_test_support::fuzz;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use kindred_core::id::ShardId;
-use kindred_core::state_machine::state::{Key, Record, Timer, View as _};
+use kindred_core::state::{Key, Record, Timer, View as _};
 use kindred_replica::raft::purge::{EntrySizes, Retention};
 use kindred_replica::state::timer_floor::TimerFloor;
 use kindred_store::engine::{Durability, Engine as _};

@@ -3,16 +3,16 @@
 use std::mem::take;
 
 use bytes::Bytes;
-use kindred_core::account::access::{KeyFloor, Login, TokenFloor};
-use kindred_core::account::account_recovery::{AccountRecovery, AccountRecoveryStep};
-use kindred_core::account::bundle::Bundle;
+use kindred_core::account::access::Login;
+use kindred_core::account::account_recovery::AccountRecoveryStep;
 use kindred_core::account::join::Join;
 use kindred_core::account::suspension::{SignedUnlink, Suspension};
 use kindred_core::id::{AccountId, Digest, SessionId, TicketId};
+use kindred_core::migration::bundle::Bundle;
 use kindred_core::model::{
-    Account, Activity, Actor, AuditEvent, AuditKind, Connection, Deletion, Device, DirectoryEntry, DirectoryState,
-    EndReason, MigrationState, Receipt, RevocationBatch, Role, Session, SetChange, SharedSession, Stub,
-    SuspensionNotice, Tombstone,
+    Account, AccountRecovery, Activity, Actor, AuditEvent, AuditKind, Connection, Deletion, Device, DirectoryEntry,
+    DirectoryState, EndReason, KeyFloor, MigrationState, Receipt, RevocationBatch, Role, Session, SetChange,
+    SharedSession, Stub, SuspensionNotice, TokenFloor, Tombstone,
 };
 use prost::Message as _;
 

@@ -4,8 +4,8 @@ use kindred_core::state_machine::command::{Command, Decision, Entry, Invocation,
 
 struct_codec! {
     Entry = Entry {
-        elapsed_ms, wall_ms, entropy, commands, assigns_status_indexes, is_compact, event_retention_ms, is_version_4,
-        has_lock_events, is_version_5, steady_wall_ms
+        elapsed_ms, wall_ms, entropy, commands, assigns_status_indexes, is_compact, event_retention_ms,
+        has_revocation_rules, has_lock_events, has_removal_rules, steady_wall_ms
     }
     Invocation = Invocation { request, policy_version, principal, command }
 }
@@ -102,7 +102,7 @@ enum_codec! { Decision = Decision, "decision of a DecideTicket" { Cancelled, Exp
 
 #[cfg(test)]
 mod tests {
-    use kindred_core::account::bundle::Bundle;
+    use kindred_core::migration::bundle::Bundle;
 
     use super::*;
     use crate::codec::{Codec, Malformed};

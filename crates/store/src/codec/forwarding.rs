@@ -1,17 +1,17 @@
 //! Submissions, queries and their results, as forwarded between nodes.
 
 use bytes::Bytes;
-use kindred_core::account::bundle::{Bundle, ExportPage};
 use kindred_core::account::event_log::EventsFrom::{After, Since};
-use kindred_core::account::listing::{AccountPage, AccountSummary, Selection};
 use kindred_core::crypto::canonical::DeviceProof;
-use kindred_core::handoff::query::{HandoffsAnswer, Selector};
 use kindred_core::id::{AccountId, Digest, SessionId, Signature, TicketId};
 use kindred_core::limits::SESSIONS_PER_QUERY_MAX;
+use kindred_core::migration::bundle::{Bundle, ExportPage};
 use kindred_core::model::RevocationBatch;
+use kindred_core::outcome::CommitResult;
 use kindred_core::reconcile::{ClientView, Differences, Set, StoredState, UnexpectedSession, Verdict};
 use kindred_core::state_machine::command::Submission;
-use kindred_core::state_machine::outcome::CommitResult;
+use kindred_core::state_machine::query::handoffs::{HandoffsAnswer, Selector};
+use kindred_core::state_machine::query::listing::{AccountPage, AccountSummary, Selection};
 use kindred_core::state_machine::query::{
     Answer, CodeAnswer, Comparison, Query, SessionStatus, SessionStatusSummary, TicketAnswer,
 };

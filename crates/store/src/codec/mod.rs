@@ -32,10 +32,10 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use kindred_core::id::SessionId;
 use kindred_core::limits::ENTRY_COMMANDS_MAX;
 use kindred_core::mutant;
+use kindred_core::outcome::CommitResult;
+use kindred_core::state::{Key, Record, Timer};
 use kindred_core::state_machine::command::{Entry, Submission};
-use kindred_core::state_machine::outcome::CommitResult;
 use kindred_core::state_machine::query::{Answer, Query};
-use kindred_core::state_machine::state::{Key, Record, Timer};
 use prost::Message;
 
 use self::values::{Codec, Decoded};

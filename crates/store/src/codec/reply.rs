@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use kindred_core::model::Rejection;
-use kindred_core::state_machine::outcome::{Effect, IdempotencyRecord, OutboxItem, Outcome, Reply, SweepResult};
-use kindred_core::state_machine::state::Timer;
+use kindred_core::outcome::{Effect, IdempotencyRecord, OutboxItem, Outcome, Reply, SweepResult};
+use kindred_core::state::Timer;
 
 use crate::keys;
 

@@ -56,7 +56,7 @@
 mod ranges;
 
 use kindred_core::id::{AccountId, Digest, RequestId, SessionId, ShardId, Slot, TicketId};
-use kindred_core::state_machine::state::{Key, Timer};
+use kindred_core::state::{Key, Timer};
 
 use crate::codec::{Kind, Malformed};
 
@@ -138,7 +138,7 @@ pub enum MetaKey {
     /// The live state's generation, last applied log id and membership. Written atomically with an entry's changes or
     /// the switch to a snapshot.
     Applied,
-    /// The id of a replica that has diverged and awaits a rebuild, and the cause. Needs cluster version 2.
+    /// The id of a replica that has diverged and awaits a rebuild, and the cause.
     Diverged,
 }
 

@@ -1,7 +1,7 @@
 //! Half-open key ranges in column `state`.
 
 use kindred_core::id::{AccountId, Digest, ShardId};
-use kindred_core::state_machine::state::Key;
+use kindred_core::state::Key;
 
 use super::{
     ACCOUNT, ACCOUNT_RECORD_TAGS, CHANGE, DELETED, DIRECTORY, EVENTS, KEY_INDEX, MOVED, OUTBOX, OUTCOME, REVOKED,

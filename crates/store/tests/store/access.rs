@@ -1,13 +1,13 @@
 //! The formats of cluster version 4: revoked logins, token floors and held events.
 
-use kindred_core::account::access::{Login, TokenFloor};
+use kindred_core::account::access::Login;
 use kindred_core::account::event_log::{AccountEvent, EventBatch, EventKind, EventPosition, WebhookProgress};
 use kindred_core::disaster_recovery::repair::Repair;
 use kindred_core::id::{ClaimId, Digest, RegionIndex, ShardId};
-use kindred_core::model::{Actor, DirectoryEntry, DirectoryState, RevocationBatch, Session};
+use kindred_core::model::{Actor, DirectoryEntry, DirectoryState, RevocationBatch, Session, TokenFloor};
+use kindred_core::state::{Key, Record, View as _};
 use kindred_core::state_machine::command::{Command, Entry};
 use kindred_core::state_machine::query::{Answer, Query};
-use kindred_core::state_machine::state::{Key, Record, View as _};
 use kindred_store::engine::{Durability, Engine as _};
 use kindred_store::simulated::SimEngine;
 use kindred_store::state::{StateView, writes};
@@ -68,7 +68,7 @@ fn records() -> [(Key, Record); 5] {
 
 #[test]
 fn round_trips_and_matches_golden_file() {
-    let tick = Entry { is_version_4: true, has_lock_events: true, ..entry_of(Command::Tick) };
+    let tick = Entry { has_revocation_rules: true, has_lock_events: true, ..entry_of(Command::Tick) };
     let entries: Vec<_> = commands().into_iter().map(entry_of).chain([tick]).collect();
     let query = Query::HeldEvents("push".into(), 4);
     let answer = Answer::HeldEvents(vec![(5, vec![6])]);

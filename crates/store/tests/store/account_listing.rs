@@ -1,7 +1,7 @@
 //! Round-trip tests for account listings.
 
-use kindred_core::account::listing::{AccountPage, AccountSummary, Selection};
 use kindred_core::cluster::slots::Slots;
+use kindred_core::state_machine::query::listing::{AccountPage, AccountSummary, Selection};
 use kindred_core::state_machine::query::{Answer, Query};
 
 use crate::samples::account_id;

@@ -6,11 +6,11 @@ use kindred_core::model::{
     Account, CompletedMove, FormerStatusIndex, ForwardingRecord, MigrationState, OutboundMove, Redirect, Rejection,
     RevocationBatch,
 };
+use kindred_core::outcome::{CommitResult, Effect, OutboxItem};
+use kindred_core::state::{AccountPayload, Change, Key, Record, View as _};
 use kindred_core::state_machine::command::{Command, Entry, Principal};
 use kindred_core::state_machine::memory::Memory;
-use kindred_core::state_machine::outcome::{CommitResult, Effect, OutboxItem};
 use kindred_core::state_machine::query::Answer;
-use kindred_core::state_machine::state::{AccountPayload, Change, Key, Record, View as _};
 use kindred_store::engine::{Durability, Engine as _};
 use kindred_store::simulated::SimEngine;
 use kindred_store::state::{StateView, writes};

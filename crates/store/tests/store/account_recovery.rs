@@ -1,11 +1,11 @@
 //! Round-trip and golden tests for account recovery.
 
-use kindred_core::account::account_recovery::{AccountRecovery, AccountRecoveryStep};
+use kindred_core::account::account_recovery::AccountRecoveryStep;
 use kindred_core::id::{AccountRecoveryId, Digest, PublicKey, RequestId, SessionId};
-use kindred_core::model::{Account, Actor, AuditEvent, AuditKind, Device};
+use kindred_core::model::{Account, AccountRecovery, Actor, AuditEvent, AuditKind, Device};
+use kindred_core::outcome::{IdempotencyRecord, Outcome};
+use kindred_core::state::{Key, Record};
 use kindred_core::state_machine::command::{Command, Entry};
-use kindred_core::state_machine::outcome::{IdempotencyRecord, Outcome};
-use kindred_core::state_machine::state::{Key, Record};
 use kindred_store::codec;
 
 use crate::samples;

@@ -2,9 +2,9 @@
 
 use kindred_core::id::SessionId;
 use kindred_core::model::{Account, Activity, EndReason, Session, Tombstone};
+use kindred_core::outcome::{CommitResult, Outcome, SweepResult};
+use kindred_core::state::{Key, Record, Shard};
 use kindred_core::state_machine::command::Command;
-use kindred_core::state_machine::outcome::{CommitResult, Outcome, SweepResult};
-use kindred_core::state_machine::state::{Key, Record, Shard};
 use kindred_store::codec;
 
 use crate::samples;

@@ -3,8 +3,8 @@
 use kindred_core::cluster::archive::{Archive, ArchiveKey, ArchiveStep};
 use kindred_core::cluster::registry::{Registry, RegistryStep};
 use kindred_core::id::ShardId;
+use kindred_core::state::{Key, Record};
 use kindred_core::state_machine::command::Command;
-use kindred_core::state_machine::state::{Key, Record};
 use kindred_store::codec;
 
 use crate::support::{Golden, check_entry, check_record, entry_of};

@@ -2,7 +2,7 @@
 
 use kindred_core::id::{RequestId, SessionId, hex};
 use kindred_core::model::{Account, Actor, AuditEvent, AuditKind};
-use kindred_core::state_machine::state::{Key, Record};
+use kindred_core::state::{Key, Record};
 use kindred_store::codec;
 
 use crate::samples;

@@ -1,11 +1,11 @@
 //! Round-trip and golden tests for account bundles and reconcile messages.
 
-use kindred_core::account::bundle::{Bundle, ExportPage};
 use kindred_core::id::{AccountId, ClaimId, Digest, RegionIndex, RequestId, SessionId, TicketId};
+use kindred_core::migration::bundle::{Bundle, ExportPage};
 use kindred_core::model::{EndReason, Stub};
+use kindred_core::outcome::Outcome;
 use kindred_core::reconcile::{ClientView, Differences, Set, StoredState, UnexpectedSession, Verdict};
 use kindred_core::state_machine::command::{Command, Entry, Invocation, Principal, Submission};
-use kindred_core::state_machine::outcome::Outcome;
 use kindred_core::state_machine::query::{Answer, Comparison, Query};
 use kindred_store::codec;
 
@@ -139,8 +139,8 @@ fn stubs_round_trip() {
         is_compact: false,
         event_retention_ms: 0,
         commands: vec![invocation],
-        is_version_4: false,
-        is_version_5: false,
+        has_revocation_rules: false,
+        has_removal_rules: false,
         steady_wall_ms: 0,
         has_lock_events: false,
     };

@@ -3,10 +3,10 @@ use std::fmt::Debug;
 use bytes::Bytes;
 use kindred_core::limits::SESSIONS_PER_QUERY_MAX;
 use kindred_core::model::Rejection;
+use kindred_core::outcome::CommitResult;
+use kindred_core::state::{Key, Record};
 use kindred_core::state_machine::command::{Command, Decision};
-use kindred_core::state_machine::outcome::CommitResult;
 use kindred_core::state_machine::query::Query;
-use kindred_core::state_machine::state::{Key, Record};
 use kindred_store::codec::{self, Kind, Malformed, QueryResult};
 
 use crate::samples::{self, Random};

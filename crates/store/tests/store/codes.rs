@@ -3,10 +3,10 @@
 use kindred_core::code::{AttachedCode, CodeState, Codes, MatchNumber};
 use kindred_core::id::{Digest, PublicKey, RequestId, ShardId, TicketId, unhex};
 use kindred_core::model::{ApprovalKind, Method, Rejection, Ticket, TicketState};
+use kindred_core::outcome::{Effect, OutboxItem};
+use kindred_core::state::{Key, Record, Timer};
 use kindred_core::state_machine::command::{Command, Principal, Submission};
-use kindred_core::state_machine::outcome::{Effect, OutboxItem};
 use kindred_core::state_machine::query::{Answer, CodeAnswer, Query};
-use kindred_core::state_machine::state::{Key, Record, Timer};
 use kindred_store::{codec, keys};
 
 use crate::samples;

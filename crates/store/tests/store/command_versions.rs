@@ -1,9 +1,8 @@
-//! Checks the version in the table of command properties against the storage schema of each release (I25).
+//! Checks the version that each command requires against the storage schema of the last release (I25).
 
 use std::collections::BTreeSet;
 
 use kindred_core::account::account_recovery::AccountRecoveryStep;
-use kindred_core::account::bundle::Bundle;
 use kindred_core::account::event_log::WebhookProgress;
 use kindred_core::account::suspension::SignedUnlink;
 use kindred_core::cluster::assignment::ReplicaPolicy;
@@ -15,19 +14,19 @@ use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::code::CodeLookup;
 use kindred_core::crypto::device_key::SecretKey;
 use kindred_core::crypto::region_keys::{KeyStep, Purpose};
-use kindred_core::crypto::request_hash;
 use kindred_core::disaster_recovery::repair::{LostSession, Repair};
 use kindred_core::handoff::{HandoffStep, Report};
 use kindred_core::id::*;
-use kindred_core::linking::terms::{StepUp, TicketTerms};
 use kindred_core::linking::{LinkingStep, RolloutAction};
 use kindred_core::migration::account::MoveStep;
+use kindred_core::migration::bundle::Bundle;
 use kindred_core::migration::slots::{SlotBatch, SlotMigrationStep};
 use kindred_core::model::*;
-use kindred_core::state_machine::command::{Command, Entry, Principal};
+use kindred_core::state::{AccountPayload, Key, Record};
+use kindred_core::state_machine::command::{Command, Entry};
 use kindred_core::state_machine::properties::{Retry, Signer};
-use kindred_core::state_machine::state::{AccountPayload, Key, Record};
-use kindred_schemas::lowest_version;
+use kindred_core::state_machine::signed_request;
+use kindred_schemas::is_read_by_last_release;
 use kindred_store::codec::encode_entry;
 use prost_reflect::{DynamicMessage, FieldDescriptor, MessageDescriptor};
 
@@ -42,17 +41,11 @@ const REGION: RegionIndex = RegionIndex(1);
 const SHARD: ShardId = ShardId(101);
 
 #[test]
-fn table_names_the_first_version_that_can_read_each_command() {
+fn command_requires_the_latest_version_unless_the_last_release_reads_it() {
     for command in commands() {
-        let first = ClusterVersion(lowest_version(&encode_entry(&entry_of(command.clone())), 1));
-        // Finalize is written at the old version, once every member is known to support the new one.
-        let named = match &command {
-            Command::Registry(RegistryStep::Finalize { version, .. }) => *version,
-            other => other.required_version(),
-        };
-        assert!(named >= first, "no release before cluster version {first} can read {command:?}; fix its table row");
-        assert!(named <= ClusterVersion::LATEST, "no node proposes {command:?}; raise ClusterVersion::LATEST");
-        assert_eq!(named, first, "an earlier release can read {command:?}; add a sample with what is new in it");
+        let is_read = is_read_by_last_release(&encode_entry(&entry_of(command.clone())));
+        let expected = if is_read { ClusterVersion::PREVIOUS } else { ClusterVersion::LATEST };
+        assert_eq!(command.required_version(), expected, "correct `required_version` for {command:?}");
     }
 }
 
@@ -74,7 +67,7 @@ fn table_agrees_with_the_encodings() {
     for command in commands() {
         let properties = command.properties();
         let has_proof = !matches!(properties.signer, Signer::None | Signer::Token(_));
-        assert_eq!(request_hash::of_command(&command, Some(b"BCDFGHJK")).is_some(), has_proof, "{command:?}");
+        assert_eq!(signed_request::of_command(&command, Some(b"BCDFGHJK")).is_some(), has_proof, "{command:?}");
         assert_eq!(command.aggregate().is_some(), properties.retry == Retry::StoredReply, "{command:?}");
         assert!(encode_entry(&entry_of(command.clone())).len() <= properties.weight, "{command:?}");
     }
@@ -82,44 +75,30 @@ fn table_agrees_with_the_encodings() {
 
 #[test]
 fn schemas_cover_the_whole_entry() {
-    let version = |entry: &Entry| lowest_version(&encode_entry(entry), 1);
+    let is_read = |entry: &Entry| is_read_by_last_release(&encode_entry(entry));
     let tick = entry_of(Command::Tick);
-    assert_eq!((version(&tick), lowest_version(&encode_entry(&tick), 2)), (1, 2));
-    assert_eq!(version(&Entry { is_compact: true, ..tick.clone() }), 2);
+    assert!(is_read(&tick) && !is_read(&Entry { has_removal_rules: true, ..tick.clone() }));
 
-    assert_eq!(version(&Entry { event_retention_ms: 1, ..tick.clone() }), 3);
-
-    let mut signed = tick.clone();
-    signed.commands[0].principal = Principal::Key(key(KeyType::P256));
-    assert_eq!(version(&signed), 2);
-
-    // An enum value of cluster version 2, inside a migrated record.
-    let event = |kind| AuditEvent {
-        version: 1,
-        kind,
-        session: None,
-        value: 2,
-        actor: Actor::Session(SESSION),
-        command: REQUEST,
-        log_index: 3,
-        wall_ms: 4,
-        policy_version: 5,
+    // A field of the latest version, inside a migrated record.
+    let stage = |approved_by| {
+        let recovery = AccountRecovery {
+            id: AccountRecoveryId([1; 16]),
+            device_key: key(KeyType::P256),
+            device: Device::default(),
+            end_companions: false,
+            started_wall_ms: 1,
+            ready_at_ms: 2,
+            expires_at_ms: 3,
+            has_objection: false,
+            approved_by,
+        };
+        let account = Account { account_recovery: Some(recovery.into()), ..samples::account() };
+        entry_of(stage_slots((Key::Account(account_id()), Record::Account(account.into()))))
     };
-    for (kind, expected) in [(AuditKind::Locked, 1), (AuditKind::RecoveryStarted, 2)] {
-        let account = Account { audit_trail: vec![event(kind)], ..samples::account() };
-        let stage = stage_slots((Key::Account(account_id()), Record::Account(account.into())));
-        assert_eq!(version(&entry_of(stage)), expected);
-    }
-
-    // Only a cluster at version 3 has these records, so the commands that migrate them need no version of their own.
-    let awaiting = Record::Account(Account { awaits_primary: true, ..samples::account() }.into());
-    for record in [(Key::Account(account_id()), awaiting), (Key::EventSequence(account_id()), Record::EventSequence(1))]
-    {
-        assert_eq!(version(&entry_of(stage_account(record))), 3);
-    }
+    assert!(is_read(&stage(None)) && !is_read(&stage(Some(SESSION))));
 
     // Field 15 of an entry, which no release has.
-    assert_eq!(lowest_version(&[&encode_entry(&tick)[..], &[15 << 3, 1]].concat(), 1), 5);
+    assert!(!is_read_by_last_release(&[&encode_entry(&tick)[..], &[15 << 3, 1]].concat()));
 }
 
 /// The full names of the message's oneof fields, and of those nested directly in them.

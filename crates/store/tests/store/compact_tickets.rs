@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use kindred_core::id::{SessionId, ShardId, TicketId};
 use kindred_core::model::{Ticket, TicketState};
+use kindred_core::state::{Key, Record, Shard, Timer};
 use kindred_core::state_machine::command::{Command, Entry};
-use kindred_core::state_machine::state::{Key, Record, Shard, Timer};
 use kindred_store::codec::{self, Kind, Malformed};
 use kindred_store::keys;
 

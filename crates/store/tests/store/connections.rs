@@ -2,9 +2,9 @@
 
 use kindred_core::id::SessionId;
 use kindred_core::model::{Account, Connection, Rejection, Session, Stub};
+use kindred_core::outcome::CommitResult;
+use kindred_core::state::{Key, Record, Shard};
 use kindred_core::state_machine::command::{Command, Entry, Principal};
-use kindred_core::state_machine::outcome::CommitResult;
-use kindred_core::state_machine::state::{Key, Record, Shard};
 use kindred_store::codec;
 
 use crate::samples;

@@ -5,9 +5,9 @@ use kindred_core::cluster::slots::Slots;
 use kindred_core::id::{AccountId, ClaimId, RegionIndex, ShardId, hex};
 use kindred_core::migration::slots::{SlotBatch, SlotMigrationStep};
 use kindred_core::model::{DirectoryEntry, DirectoryState};
+use kindred_core::state::{Key, Record};
 use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::query::Answer;
-use kindred_core::state_machine::state::{Key, Record};
 use kindred_store::codec;
 
 use crate::support::{check_answer, entry_of};

@@ -3,9 +3,9 @@
 use kindred_core::disaster_recovery::repair::{LostSession, Repair};
 use kindred_core::id::{PublicKey, SessionId, ShardId};
 use kindred_core::model::{DirectoryState, EndReason, Stub};
+use kindred_core::state::{Key, Record, Timer};
 use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::query::{Answer, Query};
-use kindred_core::state_machine::state::{Key, Record, Timer};
 use kindred_store::{codec, keys};
 
 use crate::samples;
@@ -57,7 +57,7 @@ fn matches_golden_file() {
     let timer = Key::Timer(1, Timer::ForgottenRemoval(stub().session));
     let record = codec::encode_record(&Record::Stub(stub()));
     assert_eq!(codec::decode_record(&key, &record), Ok(Record::Stub(stub())));
-    let shard = Record::Shard(kindred_core::state_machine::state::Shard { recovered_ms: 7, ..Default::default() });
+    let shard = Record::Shard(kindred_core::state::Shard { recovered_ms: 7, ..Default::default() });
     check_record(&Key::Shard, shard.clone());
     let mut golden = Golden::default();
     for (name, key) in [("key", &key), ("timer", &timer)] {

@@ -5,9 +5,9 @@ use std::fmt::Debug;
 
 use bytes::Bytes;
 use kindred_core::id::ShardId;
+use kindred_core::outcome::CommitResult;
+use kindred_core::state::{Key, Record};
 use kindred_core::state_machine::command::Command;
-use kindred_core::state_machine::outcome::CommitResult;
-use kindred_core::state_machine::state::{Key, Record};
 use kindred_store::codec::{self, Kind, Malformed, QueryResult};
 use kindred_store::keys;
 use kindred_test_support::allocation::bounded;

@@ -1,12 +1,12 @@
 //! Handoff records, commands and queries.
 
-use kindred_core::handoff::query::{HandoffsAnswer, Selector};
 use kindred_core::handoff::{Handoff, HandoffStep, Manifest, Report, Side, Stall, State, Timeouts};
 use kindred_core::id::{SessionId, ShardId};
+use kindred_core::state::{Change, Key, Record, Timer, View};
 use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::memory::Memory;
+use kindred_core::state_machine::query::handoffs::{HandoffsAnswer, Selector};
 use kindred_core::state_machine::query::{Answer, Query};
-use kindred_core::state_machine::state::{Change, Key, Record, Timer, View};
 use kindred_store::engine::{Durability, Engine as _};
 use kindred_store::simulated::SimEngine;
 use kindred_store::state::{StateView, writes};

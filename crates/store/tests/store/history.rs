@@ -1,13 +1,12 @@
 //! The formats that carry a long history in pieces, and the additions to an export page.
 
-use kindred_core::account::bundle::{Bundle, ExportPage};
 use kindred_core::id::{ClaimId, Digest, RegionIndex, ShardId};
 use kindred_core::migration::account::MoveStep;
-use kindred_core::migration::history::{HistoryPiece, PieceSet};
+use kindred_core::migration::bundle::{Bundle, ExportPage};
 use kindred_core::model::Account;
+use kindred_core::state::{AccountPayload, HistoryPiece, Key, PieceSet, Record, Timer};
 use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::query::{Answer, Query};
-use kindred_core::state_machine::state::{AccountPayload, Key, Record, Timer};
 use kindred_store::{codec, keys};
 
 use crate::samples::{self, account_id};

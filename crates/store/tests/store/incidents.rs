@@ -4,8 +4,8 @@ use kindred_core::account::event_log::WebhookProgress;
 use kindred_core::cluster::registry::{Registry, RegistryStep};
 use kindred_core::id::RequestId;
 use kindred_core::linking::LinkingStep;
+use kindred_core::state::{Key, Record};
 use kindred_core::state_machine::command::Command;
-use kindred_core::state_machine::state::{Key, Record};
 use kindred_store::codec;
 
 use crate::support::{Golden, check_entry, check_record, entry_of};

@@ -3,9 +3,9 @@
 use kindred_core::crypto::device_key::SecretKey;
 use kindred_core::id::{KeyType, hex};
 use kindred_core::model::{Ticket, TicketState};
+use kindred_core::state::{Key, Record};
 use kindred_core::state_machine::command::{Command, Principal};
 use kindred_core::state_machine::query::Query;
-use kindred_core::state_machine::state::{Key, Record};
 use kindred_store::codec;
 
 use crate::samples;

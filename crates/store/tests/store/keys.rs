@@ -1,5 +1,5 @@
 use kindred_core::id::{AccountId, Digest, RequestId, SessionId, ShardId, Slot, TicketId};
-use kindred_core::state_machine::state::{Key, Timer};
+use kindred_core::state::{Key, Timer};
 use kindred_store::keys::{self, MetaKey};
 
 use crate::samples::Random;

@@ -6,9 +6,9 @@ use kindred_core::account::join::Join;
 use kindred_core::code::CodeIndex;
 use kindred_core::id::{ClaimId, Digest, RegionIndex, SessionId, ShardId, Slot, TicketId};
 use kindred_core::model::{Account, ApprovalKind, EndReason, Method, Rejection, Session, Stub, Ticket, TicketState};
+use kindred_core::state::{Key, Record, Timer};
 use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::query::Query;
-use kindred_core::state_machine::state::{Key, Record, Timer};
 use kindred_store::{codec, keys};
 
 use crate::samples::{self, account_id};

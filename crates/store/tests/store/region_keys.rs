@@ -3,10 +3,10 @@
 use kindred_core::crypto::region_keys::{KeyStage, KeyStep, Purpose, RegionKey, RegionKeys};
 use kindred_core::id::{RegionIndex, RegionKeyId, ShardId};
 use kindred_core::model::{Method, Ticket, TicketState};
+use kindred_core::outcome::Outcome;
+use kindred_core::state::{Key, Record};
 use kindred_core::state_machine::command::Command;
-use kindred_core::state_machine::outcome::Outcome;
 use kindred_core::state_machine::query::{Answer, Query};
-use kindred_core::state_machine::state::{Key, Record};
 use kindred_store::{codec, keys};
 
 use crate::samples;

@@ -10,9 +10,9 @@ use kindred_core::cluster::settings::{ISSUER, REGIONS, Settings};
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::{RegionIndex, ShardId};
 use kindred_core::model::Rejection;
+use kindred_core::state::{Key, Record};
 use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::query::{Answer, Query};
-use kindred_core::state_machine::state::{Key, Record};
 use kindred_store::{codec, keys};
 
 use crate::support::{

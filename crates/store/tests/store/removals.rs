@@ -1,12 +1,12 @@
 //! The formats of cluster version 5: key floors, undated logins, approved recoveries and the steady wall clock.
 
-use kindred_core::account::access::{KeyFloor, Login};
-use kindred_core::account::account_recovery::{AccountRecovery, AccountRecoveryStep};
+use kindred_core::account::access::Login;
+use kindred_core::account::account_recovery::AccountRecoveryStep;
 use kindred_core::account::join::Join;
 use kindred_core::id::RegionIndex;
-use kindred_core::model::{Account, RevocationBatch, Session};
+use kindred_core::model::{Account, AccountRecovery, KeyFloor, RevocationBatch, Session};
+use kindred_core::state::{Key, Record};
 use kindred_core::state_machine::command::{Command, Entry};
-use kindred_core::state_machine::state::{Key, Record};
 use kindred_store::codec;
 
 use crate::account_recovery::recovery;
@@ -45,7 +45,7 @@ pub fn commands() -> Vec<Command> {
 
 #[test]
 fn round_trips_and_matches_golden_file() {
-    let tick = Entry { is_version_5: true, steady_wall_ms: 7, ..entry_of(Command::Tick) };
+    let tick = Entry { has_removal_rules: true, steady_wall_ms: 7, ..entry_of(Command::Tick) };
     let entries: Vec<_> = commands().into_iter().map(entry_of).chain([tick]).collect();
     let key_floors = vec![KeyFloor { session: samples::session(1).id, key_generation: 2 }];
     let record = Record::Revoked(RevocationBatch { key_floors, ..samples::revoked() });

@@ -1,9 +1,8 @@
 //! Round-trip and golden tests for the context of a ticket's requester, which cluster version 3 adds.
 
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::model::{RequesterContext, Ticket, TicketState};
+use kindred_core::state::{Key, Record};
 use kindred_core::state_machine::command::Command;
-use kindred_core::state_machine::state::{Key, Record};
 use kindred_store::codec;
 
 use crate::samples;
@@ -40,5 +39,4 @@ fn round_trips_and_matches_golden_file() {
     golden.check(include_str!("golden_requester_context.txt"));
     check_record(&Key::Ticket(ticket().id), record);
     check_entry(entry_of(open()));
-    assert_eq!(open().required_version(), ClusterVersion::REQUESTER_CONTEXT);
 }

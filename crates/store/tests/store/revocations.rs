@@ -1,8 +1,8 @@
 //! Ordering and golden tests for the revocation feed.
 
 use kindred_core::id::ShardId;
+use kindred_core::state::{Change, Key, Record, Shard, Timer, View as _};
 use kindred_core::state_machine::memory::Memory;
-use kindred_core::state_machine::state::{Change, Key, Record, Shard, Timer, View as _};
 use kindred_store::engine::{Durability, Engine as _};
 use kindred_store::simulated::SimEngine;
 use kindred_store::state::{StateView, writes};

@@ -2,11 +2,11 @@
 
 use kindred_core::cluster::registry::{Registry, RegistryStep};
 use kindred_core::id::{AccountId, RegionIndex, RequestId};
-use kindred_core::linking::terms::StepUp;
 use kindred_core::linking::{LinkingPolicy, LinkingStep, Plan, RolloutAction, Stage, StepContext};
+use kindred_core::model::StepUp;
+use kindred_core::state::{Key, Record};
 use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::query::{Answer, Query};
-use kindred_core::state_machine::state::{Key, Record};
 use kindred_store::codec;
 
 use crate::support::{Golden, check_answer, check_entry, check_query, check_record, entry_of};

@@ -3,10 +3,10 @@
 use kindred_core::crypto::canonical::DeviceProof;
 use kindred_core::id::*;
 use kindred_core::model::*;
+use kindred_core::outcome::*;
+use kindred_core::state::{Key, Record, Shard, Timer};
 use kindred_core::state_machine::command::*;
-use kindred_core::state_machine::outcome::*;
 use kindred_core::state_machine::query::*;
-use kindred_core::state_machine::state::{Key, Record, Shard, Timer};
 
 /// A seeded random generator (splitmix64), so that failures are reproducible.
 pub struct Random(pub u64);
@@ -527,8 +527,8 @@ pub fn entry(commands: Vec<Invocation>) -> Entry {
         is_compact: false,
         event_retention_ms: 0,
         commands,
-        is_version_4: false,
-        is_version_5: false,
+        has_revocation_rules: false,
+        has_removal_rules: false,
         steady_wall_ms: 0,
         has_lock_events: false,
     }

@@ -1,8 +1,8 @@
 //! Accounts are stored from the bytes that their sessions remember.
 
 use kindred_core::model::Account;
+use kindred_core::state::{Key, Record};
 use kindred_core::state_machine::query::Answer;
-use kindred_core::state_machine::state::{Key, Record};
 use kindred_store::codec::{self, Kind};
 
 use crate::account_migration::migrating_account;

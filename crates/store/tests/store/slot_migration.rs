@@ -2,14 +2,14 @@
 
 use kindred_core::cluster::new_region::{self, NewRegion};
 use kindred_core::cluster::shard_map::{ShardMap, Stage};
+use kindred_core::cluster::slot_abort::Leftovers;
 use kindred_core::cluster::slots::Slots;
 use kindred_core::id::{AccountId, RegionIndex, ShardId, hex};
-use kindred_core::migration::abort::Leftovers;
 use kindred_core::migration::slots::{SlotBatch, SlotMigrationStep};
 use kindred_core::model::ForwardingRecord;
+use kindred_core::state::{Key, Record, Shard, SlotOwnership};
 use kindred_core::state_machine::command::{Command, Entry};
 use kindred_core::state_machine::query::{Answer, Query};
-use kindred_core::state_machine::state::{Key, Record, Shard, SlotOwnership};
 use kindred_store::{codec, keys};
 
 use crate::support::{check_answer, check_query, entry_of};

@@ -2,9 +2,9 @@ use std::sync::Arc;
 
 use kindred_core::id::{AccountId, ClaimId, PublicKey, SessionId, ShardId, TicketId};
 use kindred_core::model::{Stub, Tombstone};
+use kindred_core::outcome::{Effect, OutboxItem};
+use kindred_core::state::{Change, Key, Record, Timer, View, key_hash};
 use kindred_core::state_machine::memory::Memory;
-use kindred_core::state_machine::outcome::{Effect, OutboxItem};
-use kindred_core::state_machine::state::{Change, Key, Record, Timer, View, key_hash};
 use kindred_store::engine::{Column, Durability, Engine, Write};
 use kindred_store::simulated::SimEngine;
 use kindred_store::state::{StateView, writes};

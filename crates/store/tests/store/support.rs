@@ -1,10 +1,10 @@
 //! Round-trip checks and golden file comparison.
 
 use kindred_core::id::{ShardId, hex};
+use kindred_core::outcome::{CommitResult, Reply};
+use kindred_core::state::{Key, Record};
 use kindred_core::state_machine::command::{Command, Entry, Principal};
-use kindred_core::state_machine::outcome::{CommitResult, Reply};
 use kindred_core::state_machine::query::{Answer, Query};
-use kindred_core::state_machine::state::{Key, Record};
 use kindred_store::{codec, keys};
 
 use crate::samples;

@@ -3,11 +3,11 @@
 use kindred_core::account::suspension::{SignedUnlink, Suspension};
 use kindred_core::id::{AccountId, PublicKey, RequestId, SessionId, ShardId, Signature};
 use kindred_core::model::{RevocationBatch, SuspensionNotice};
+use kindred_core::outcome::{CommitResult, Outcome};
+use kindred_core::state::{Change, Key, Record, Shard, Timer, View};
 use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::memory::Memory;
-use kindred_core::state_machine::outcome::{CommitResult, Outcome};
 use kindred_core::state_machine::query::{Answer, Query};
-use kindred_core::state_machine::state::{Change, Key, Record, Shard, Timer, View};
 use kindred_store::engine::{Durability, Engine as _};
 use kindred_store::simulated::SimEngine;
 use kindred_store::state::{StateView, writes};

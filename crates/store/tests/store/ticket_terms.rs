@@ -1,14 +1,14 @@
 //! Round-trip and golden tests for ticket terms and the code index, which cluster version 2 adds.
 
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::code::{AttachedCode, CodeIndex, CodeLookup, CodeState, Codes};
 use kindred_core::id::{Digest, ShardId, TicketId};
-use kindred_core::linking::terms::{StepUp, TicketTerms, Trial};
-use kindred_core::model::{ApprovalKind, Method, Rejection, Scan, Ticket, TicketOutcome, TicketState};
+use kindred_core::model::{
+    ApprovalKind, Method, Rejection, Scan, StepUp, Ticket, TicketOutcome, TicketState, TicketTerms, Trial,
+};
+use kindred_core::outcome::{Effect, OutboxItem};
+use kindred_core::state::{Key, Record, Timer};
 use kindred_core::state_machine::command::Command;
-use kindred_core::state_machine::outcome::{Effect, OutboxItem};
 use kindred_core::state_machine::query::{Answer, Query};
-use kindred_core::state_machine::state::{Key, Record, Timer};
 use kindred_store::{codec, keys};
 
 use crate::samples::{self, account_id};
@@ -98,7 +98,6 @@ fn round_trips() {
         check_key(ShardId(7), key);
     }
     for command in commands() {
-        assert_eq!(command.required_version(), ClusterVersion::LINKING_POLICY, "{command:?}");
         check_entry(entry_of(command));
     }
     check_query(Query::CodeIndex(account_id(), DIGEST));

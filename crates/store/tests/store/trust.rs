@@ -4,8 +4,8 @@ use kindred_core::cluster::registry::{Registry, RegistryStep};
 use kindred_core::cluster::trust::{CertificateId, Machine, TrustStep};
 use kindred_core::id::Digest;
 use kindred_core::linking::StepContext;
+use kindred_core::state::{Key, Record};
 use kindred_core::state_machine::command::Command;
-use kindred_core::state_machine::state::{Key, Record};
 use kindred_store::codec;
 
 use crate::support::{Golden, check_entry, check_record, entry_of};

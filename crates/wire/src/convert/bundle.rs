@@ -1,11 +1,10 @@
 //! Lossless conversion between complete accounts and protobuf, for export and import.
 
-use kindred_core::account::bundle::Bundle;
 use kindred_core::id::{AccountId, ClaimId, Digest, RegionIndex, RequestId, SessionId, TicketId};
 use kindred_core::limits::{HISTORY_PIECE_RECORDS_MAX, LABEL_BYTES_MAX};
-use kindred_core::migration::history::{HistoryPiece, PieceSet};
+use kindred_core::migration::bundle::Bundle;
 use kindred_core::model::{Account, Activity, Actor, EndReason, MigrationState, Role, Session, Stub, Tombstone};
-use kindred_core::state_machine::state::{Key, Record};
+use kindred_core::state::{HistoryPiece, Key, PieceSet, Record};
 
 use crate::caller::SHOWN_SUFFIX;
 use crate::convert::{

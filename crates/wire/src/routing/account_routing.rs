@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use kindred_core::id::{AccountId, RegionIndex, ShardId};
 use kindred_core::model::{DirectoryEntry, DirectoryState, Redirect, Rejection};
+use kindred_core::outcome::CommitResult;
 use kindred_core::state_machine::command::Submission;
-use kindred_core::state_machine::outcome::CommitResult;
 use kindred_core::state_machine::query::{Answer, Query};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -213,8 +213,8 @@ mod tests {
     use kindred_core::cluster::shard_map::ShardMap;
     use kindred_core::id::{ClaimId, RequestId};
     use kindred_core::model::ForwardingRecord;
+    use kindred_core::outcome::Outcome;
     use kindred_core::state_machine::command::{Command, Invocation, Principal};
-    use kindred_core::state_machine::outcome::Outcome;
 
     use super::Lookup::{Found, NotFound, Unavailable};
     use super::*;

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ed25519_dalek::{Signer as _, SigningKey, VerifyingKey};
 use kindred_core::crypto::canonical::{TicketKey, sha256};
 use kindred_core::crypto::region_keys::Purpose;
-use kindred_core::id::{DeviceKey, Digest, KeyType, RegionKeyId, Signature};
+use kindred_core::id::{Digest, KeyType, PublicKey as DeviceKey, RegionKeyId, Signature};
 
 /// Number of thumbprint characters in a key name.
 const THUMBPRINT_CHARS: usize = 16;
@@ -74,7 +74,7 @@ impl Signer {
 
 /// The JWS `kid` of a key: `<region>.<thumbprint prefix>`.
 pub fn kid(region: &str, id: &RegionKeyId) -> String {
-    let thumbprint = URL_SAFE_NO_PAD.encode(thumbprint(&DeviceKey(id.0)).0);
+    let thumbprint = URL_SAFE_NO_PAD.encode(thumbprint(&DeviceKey::ed25519(id.0)).0);
     format!("{region}.{}", &thumbprint[..THUMBPRINT_CHARS])
 }
 

@@ -9,7 +9,6 @@ use kindred_core::code::MatchNumber;
 use kindred_core::crypto::canonical::{DeviceProof, TicketKey, approval_bytes, proof_bytes, sha256};
 use kindred_core::crypto::device_key::SecretKey;
 use kindred_core::crypto::nonce::nonce;
-use kindred_core::crypto::request_hash;
 use kindred_core::crypto::signatures::verify;
 use kindred_core::id::{
     AccountId, AccountRecoveryId, ClusterId, Digest, KeyType, PublicKey, RegionIndex, RequestId, SessionId, ShardId,
@@ -17,6 +16,7 @@ use kindred_core::id::{
 };
 use kindred_core::model::{Approval, ApprovalKind, Device, Requester};
 use kindred_core::reconcile::{ClientView, Set};
+use kindred_core::request_hash;
 use kindred_wire::convert;
 use kindred_wire::token::signing::{KeySet, Signer, kid, thumbprint};
 use kindred_wire::token::{Audience, Claims, sign, verify as verify_token};

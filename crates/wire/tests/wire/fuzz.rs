@@ -3,12 +3,11 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use kindred_core::account::bundle::Bundle;
 use kindred_core::id::{AccountId, Digest, PublicKey, RegionIndex, SessionId, TicketId};
-use kindred_core::migration::history::{HistoryPiece, PieceSet};
+use kindred_core::migration::bundle::Bundle;
 use kindred_core::model::{ApprovalKind, Requester};
 use kindred_core::reconcile::{ClientView, Set};
-use kindred_core::state_machine::state::{Key, Record};
+use kindred_core::state::{HistoryPiece, Key, PieceSet, Record};
 use kindred_test_support::allocation::{bounded, within};
 use kindred_test_support::fuzz;
 use kindred_wire::codec::read;

@@ -10,7 +10,7 @@ use futures::future::{join_all, try_join_all};
 use kindred_client::Client;
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::id::{RegionIndex, ShardId};
-use kindred_core::state_machine::state::Key;
+use kindred_core::state::Key;
 use kindred_node::vault::KekVault;
 use kindred_replica::archive::ArchivedLog;
 use kindred_replica::disaster_recovery::{self, RecoveryReport};
@@ -23,14 +23,13 @@ use kindred_wire::pb::admin::v1::take_backup_reply::Part;
 use kindred_wire::pb::admin::v1::{
     BackupChunk, BackupHeader, BackupSource, HoldBackupRequest, OpenBackupReply, ReadBackupRequest, TakeBackupReply,
 };
-use kindred_wire::reason::Reason;
 use rand::RngExt as _;
 use tokio::time::{sleep, timeout};
 
 use crate::summary::Violation;
 use crate::workload::backup_location::BackupLocation;
 use crate::workload::clients::Clients;
-use crate::workload::run_state::{Phase, Rollout};
+use crate::workload::run_state::Phase;
 use crate::workload::spec::WorkloadSpec;
 use crate::world::applied::{self, Shards};
 use crate::world::{Network, Setup};
@@ -120,14 +119,12 @@ async fn check_backup(clients: &Clients, spec: &WorkloadSpec, node: usize, form:
     let name = clients.run_state.node_name(node);
     let began = clock::now();
     let began_us = clients.run_state.now_us();
-    let may_be_gated = form == Form::PerShard && clients.run_state.rollout() != Rollout::Finalized;
     let taken = timeout(BACKUP_TIMEOUT, take(clients, node, form)).await;
     let backup = match taken.unwrap_or_else(|elapsed| Err(elapsed.into())) {
         Ok(backup) => backup,
         Err(error) => {
             trace::line(format_args!("no backup through {name}: {error}"));
-            let refusal = error.downcast_ref::<kindred_client::Error>().and_then(kindred_client::Error::reason);
-            return may_be_gated && refusal == Some(Reason::InvalidRequest);
+            return false;
         }
     };
     clients.run_state.record_step("operator", "backup", clock::now() - began);

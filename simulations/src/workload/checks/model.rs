@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kindred_check::{CheckerCounts, Event, Note};
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::id::{AccountId, ShardId};
-use kindred_core::state_machine::state::{Key, Record, Shard};
+use kindred_core::state::{Key, Record, Shard};
 use kindred_model::conformance::{Conformance, Mismatch, Position, Source, State, Version, command_name};
 use kindred_model::spec::{Ended, Subject};
 use kindred_replica::state::FIRST_GENERATION;
@@ -22,7 +22,7 @@ use super::replies::{self, Election, Expectation};
 use crate::faults::Fault;
 use crate::summary::Violation;
 use crate::trace;
-use crate::workload::run_state::{Rollout, RunState};
+use crate::workload::run_state::RunState;
 use crate::world::World;
 use crate::world::applied::{self, Applied, Records, Recovery, Shards, Writes};
 
@@ -195,7 +195,7 @@ impl ModelCheck {
             world.on_command(node, *occurrences);
         }
         self.counts.judges(RULE, false);
-        run_state.events.ledger.lock().observe(at, &entry, &result.changes, run_state.rollout() == Rollout::Finalized);
+        run_state.events.ledger.lock().observe(at, &entry, &result.changes);
         let may_drop_codes = |id: &AccountId| {
             let latest = self.conformance.history(&Subject::Directory(id.clone())).last();
             // A notice that finds no entry is dropped, and its acknowledgement may come seconds later.

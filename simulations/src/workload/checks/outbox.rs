@@ -8,9 +8,10 @@ use kindred_core::id::{AccountId, ShardId, TicketId};
 use kindred_core::limits::CODE_NOTICE_TTL_MS;
 use kindred_core::migration::account::MoveStep;
 use kindred_core::model::Rejection;
+use kindred_core::outcome::{Effect, OutboxItem};
+use kindred_core::state::{Key, Record};
+use kindred_core::state_machine::apply::ApplyResult;
 use kindred_core::state_machine::command::{Command, Entry};
-use kindred_core::state_machine::outcome::{Effect, OutboxItem};
-use kindred_core::state_machine::state::{ApplyResult, Key, Record};
 
 use crate::summary::Violation;
 

@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use self::account::SimAccount;
 use self::gateways::CurrentGateway;
 use self::revocations::ReceivedRevocations;
-use super::run_state::{Rollout, RunState};
+use super::run_state::RunState;
 use crate::faults::Fault;
 use crate::world::ClientConnector;
 
@@ -72,7 +72,7 @@ impl NodeSelector for RunState {
     }
 
     fn accepts_p256(&self) -> bool {
-        self.rollout() == Rollout::Finalized
+        true
     }
 }
 

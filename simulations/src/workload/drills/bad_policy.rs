@@ -15,9 +15,9 @@ use rand::rngs::StdRng;
 use tokio::time::sleep;
 
 use super::operator::Operator;
-use super::{DrillResult, reach, upgrade};
+use super::{DrillResult, reach};
 use crate::workload::clients::Clients;
-use crate::workload::run_state::{Phase, Rollout};
+use crate::workload::run_state::Phase;
 use crate::workload::spec::WorkloadSpec;
 
 const ROLLED_BACK: &str = "guardrail_rollback";
@@ -39,13 +39,6 @@ const RECOVERY_TICKETS: usize = 4;
 pub(super) async fn run(clients: &Arc<Clients>, spec: &WorkloadSpec) -> DrillResult {
     let mut operator = Operator::new(clients, spec);
     operator.pause(1_000..6_000).await;
-    if clients.run_state.rollout() == Rollout::Mixed {
-        operator.try_before_upgrade().await;
-    }
-    if !upgrade::finish(clients).await {
-        clients.run_state.mark_vacuous();
-        return Ok(());
-    }
     let [first, second, third] = operator.shuffled_tasks();
     let is_first_before = operator.rng.random_bool(0.3);
     if is_first_before {

@@ -20,7 +20,7 @@ use super::DrillResult;
 use super::victim::{Companion, Victim, eventually};
 use crate::faults::Injection;
 use crate::workload::clients::Clients;
-use crate::workload::run_state::{Rollout, WorldCommand};
+use crate::workload::run_state::WorldCommand;
 use crate::workload::spec::WorkloadSpec;
 
 /// Counts the drills. One whose recovery would read a corrupt disk is excused.
@@ -147,10 +147,8 @@ impl Victim<'_> {
         require(!self.renews(&writes.unlinked).await, "an unlinked device renews its token")?;
         require(!self.renews(&writes.linked_and_unlinked).await, "a lost and unlinked device renews its token")?;
 
-        if self.clients.run_state.rollout() == Rollout::Finalized {
-            self.sign_out_as_operator(&writes.stolen).await;
-            require(!self.renews(&writes.stolen).await, "a lost session renews its token after its sign-out")?;
-        }
+        self.sign_out_as_operator(&writes.stolen).await;
+        require(!self.renews(&writes.stolen).await, "a lost session renews its token after its sign-out")?;
 
         require(!self.is_signed_out(&writes.new_key).await, "a device whose key rotation was lost is signed out")?;
         // In a larger cluster, the recovery may take the shard from a node that has the link.

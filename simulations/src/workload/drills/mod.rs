@@ -16,7 +16,6 @@ mod retry_storm;
 mod strangers;
 mod total_loss;
 mod trust;
-mod upgrade;
 mod victim;
 
 use std::sync::Arc;

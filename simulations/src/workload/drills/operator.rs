@@ -16,8 +16,7 @@ use tokio::time::sleep;
 
 use super::{DrillResult, overload, reach};
 use crate::workload::clients::Clients;
-use crate::workload::operations::version_gate::check_gated;
-use crate::workload::run_state::{Phase, Rollout};
+use crate::workload::run_state::Phase;
 use crate::workload::spec::WorkloadSpec;
 
 const COMPLETED: &str = "rollout_completed";
@@ -51,17 +50,15 @@ pub(super) struct Operator<'a> {
     pub(super) rng: StdRng,
 }
 
-/// Performs each task once, at random times of the fault phase at which the cluster version allows it.
+/// Performs each task once, at random times of the fault phase.
 pub(super) async fn run(clients: &Arc<Clients>, spec: &WorkloadSpec) -> DrillResult {
     let mut operator = Operator::new(clients, spec);
     for task in operator.shuffled_tasks() {
         operator.pause(1_000..20_000).await;
-        match (clients.run_state.phase(), clients.run_state.rollout()) {
-            (Phase::Faults, Rollout::Finalized) => operator.perform(task).await?,
-            (Phase::Faults, Rollout::Mixed) => operator.try_before_upgrade().await,
-            (Phase::Faults, Rollout::BeforeEvents | Rollout::Pending) => {}
-            _ => break,
+        if clients.run_state.phase() != Phase::Faults {
+            break;
         }
+        operator.perform(task).await?;
     }
     Ok(())
 }
@@ -166,14 +163,6 @@ impl<'a> Operator<'a> {
         {
             reach(self.clients, UNLINKED);
         }
-    }
-
-    /// Tries to close an incident while a node runs the first release, which could not read that from its log.
-    pub(super) async fn try_before_upgrade(&mut self) {
-        let route = Route::write(self.node());
-        let request = request_id(&self.clients.env);
-        let reply = self.clients.retry(&self.actor, route, async |caller| caller.close_incident(1, request).await);
-        check_gated(&self.clients.run_state, "CloseIncident", Rollout::Mixed, &reply.await);
     }
 
     pub(super) async fn start(&mut self, plan: &pb::RolloutPlan) -> DrillResult<u64> {

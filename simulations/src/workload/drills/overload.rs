@@ -16,7 +16,7 @@ use super::{DrillResult, reach};
 use crate::faults::Injection;
 use crate::trace;
 use crate::workload::clients::Clients;
-use crate::workload::run_state::{Rollout, WorldCommand};
+use crate::workload::run_state::WorldCommand;
 use crate::workload::spec::WorkloadSpec;
 
 const PAIRINGS_SHED: &str = "new_pairings_shed";
@@ -224,10 +224,9 @@ impl<'a> Overload<'a> {
             Class::Renew => caller.renew(primary, request).await.map(drop),
             Class::InProgress => caller.cancel(&displayed.device, &displayed.ticket, request).await.map(drop),
             // A QR ticket may stay in memory, where a slow disk does not delay it.
-            Class::NewPairing if clients.run_state.rollout() == Rollout::Finalized => {
+            Class::NewPairing => {
                 caller.open_code_without_account(&clients.device(), &requester(), request).await.map(drop)
             }
-            Class::NewPairing => caller.open(&clients.device(), &requester(), request).await.map(drop),
             Class::Listing => caller.list(&primary.account).await.map(drop),
         }
     }

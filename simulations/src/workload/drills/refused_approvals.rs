@@ -7,9 +7,8 @@ use kindred_client::request_id;
 use kindred_recorder::driver::{LinkOptions, Route, TestAccount, device_info};
 use tokio::time::{Instant, sleep};
 
-use super::{DrillResult, reach, upgrade};
+use super::{DrillResult, reach};
 use crate::workload::clients::Clients;
-use crate::workload::run_state::Rollout;
 
 const STARTED: &str = "fault_announced";
 const ENDED: &str = "fault_ended";
@@ -17,29 +16,14 @@ pub(super) const MILESTONES: [&str; 2] = [STARTED, ENDED];
 
 const USERS_PER_ROUND: usize = 12;
 const INTERVAL: Duration = Duration::from_secs(5);
-/// The time after healing in which every node learns that the upgrade was finalized.
-const FINALIZED_WITHIN: Duration = Duration::from_secs(30);
 /// A small fault is detected for 15 minutes, and takes as long to end.
 pub(super) const END_TIMEOUT: Duration = Duration::from_secs(32 * 60);
 
 pub(super) async fn run(clients: &Clients) -> DrillResult {
     clients.run_state.set_drill_goal("a fault to be announced".to_owned());
-    tokio::select! {
-        biased;
-        () = refuse_until_announced(clients) => reach(clients, STARTED),
-        () = upgrade_stays_unfinished(clients) => clients.run_state.mark_vacuous(),
-    }
+    refuse_until_announced(clients).await;
+    reach(clients, STARTED);
     Ok(())
-}
-
-/// Completes only if the faults have kept the cluster at an earlier version, which announces no faults.
-async fn upgrade_stays_unfinished(clients: &Clients) {
-    if !upgrade::finish(clients).await {
-        sleep(FINALIZED_WITHIN).await;
-    }
-    if clients.run_state.rollout() == Rollout::Finalized {
-        std::future::pending().await
-    }
 }
 
 async fn refuse_until_announced(clients: &Clients) {

@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use super::{DrillResult, reach, retry_storm};
 use crate::workload::clients::Clients;
 use crate::workload::clients::account::SimAccount;
-use crate::workload::run_state::{Phase, Rollout};
+use crate::workload::run_state::Phase;
 use crate::workload::spec::WorkloadSpec;
 
 const OWNER_LINKED: &str = "owner_linked_under_attack";
@@ -76,10 +76,6 @@ async fn attack(victim: &SimAccount, node: usize, attempts: u32) -> DrillResult 
 
 /// Without faults, a stranger's requests for typed codes leave the owner's code valid.
 pub(super) async fn check_owner_code(clients: &Arc<Clients>) -> DrillResult {
-    // At the first cluster version, an account has only one code.
-    if clients.run_state.rollout() != Rollout::Finalized {
-        return Ok(());
-    }
     let owner = SimAccount::register(clients, "code-owner", 0, usize::MAX).await.ok_or("registration failed")?;
     let displayed = owner.open_code(1).await.ok_or("the owner got no typed code")?;
     let requester = Requester { device: device_info("desktop", "stranger"), location: "elsewhere".into() };

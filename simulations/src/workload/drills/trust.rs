@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::{DrillResult, reach};
 use crate::workload::clients::Clients;
-use crate::workload::run_state::{Phase, Rollout};
+use crate::workload::run_state::Phase;
 use crate::workload::spec::WorkloadSpec;
 
 const REPLACED: &str = "machine_replaced";
@@ -45,13 +45,8 @@ pub(super) async fn run(clients: &Clients, spec: &WorkloadSpec) -> DrillResult {
     for round in 0..ROUNDS_MAX {
         sleep(Duration::from_millis(operator.rng.random_range(500..6_000))).await;
         operator.check().await?;
-        if clients.run_state.rollout() == Rollout::Finalized {
-            operator.replace_machine(round).await?;
-            operator.refuse(round).await?;
-        } else {
-            // The world reports it if this reaches a log too early (I25).
-            _ = operator.nodes[0].refuse_certificate(MISTAKE, "").await;
-        }
+        operator.replace_machine(round).await?;
+        operator.refuse(round).await?;
         if clients.run_state.phase() > Phase::Faults {
             break;
         }

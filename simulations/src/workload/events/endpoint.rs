@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 use super::faults::fault_of;
 use crate::workload::clients::Clients;
-use crate::workload::run_state::{Phase, Rollout, RunState};
+use crate::workload::run_state::{Phase, RunState};
 use crate::workload::spec::WorkloadSpec;
 
 const NAME: &str = "backend";
@@ -60,7 +60,7 @@ impl SimEndpoint {
         let mut inbox = self.run_state.events.webhook.lock();
         let is_new =
             !(event.account.is_empty() || inbox.failures.contains_key(&key) || inbox.events.contains_key(&key));
-        let may_refuse = (has_faults || phase == Phase::Disaster) && self.run_state.rollout() == Rollout::Finalized;
+        let may_refuse = has_faults || phase == Phase::Disaster;
         if is_new && may_refuse && draw > 1.0 - REFUSED_RATIO {
             inbox.refused.insert(key.clone());
         }

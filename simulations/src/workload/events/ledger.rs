@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kindred_core::account::event_log::{EventBatch, EventKind};
 use kindred_core::id::{AccountId, ShardId};
+use kindred_core::state::{Change, Key, Record, Shard};
 use kindred_core::state_machine::command::Entry;
-use kindred_core::state_machine::state::{Change, Key, Record, Shard};
 use kindred_model::conformance::Position;
 
 use crate::world::applied::Shards;
@@ -41,11 +41,11 @@ pub struct Ledger {
 
 impl Ledger {
     /// Adds an entry that the reference model has accepted.
-    pub fn observe(&mut self, at: Position, entry: &Entry, changes: &[Change], is_finalized: bool) {
+    pub fn observe(&mut self, at: Position, entry: &Entry, changes: &[Change]) {
         let is_membership =
             |(key, record): &Change| matches!(key, Key::Change(..) | Key::Deleted(_)) && record.is_some();
         if entry.event_retention_ms > 0 {
-            self.recording.extend(is_finalized.then_some(at.shard));
+            self.recording.insert(at.shard);
         } else if self.recording.contains(&at.shard) && changes.iter().any(is_membership) {
             self.unrecorded.get_or_insert(at);
         }

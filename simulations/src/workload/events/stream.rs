@@ -6,9 +6,8 @@ use kindred_wire::pb::events::v1::WatchEventsRequest;
 use rand::RngExt as _;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::summary::Violation;
 use crate::workload::clients::Clients;
-use crate::workload::run_state::{Phase, Rollout};
+use crate::workload::run_state::Phase;
 use crate::workload::spec::WorkloadSpec;
 
 const RNG_STREAM: u64 = 760;
@@ -25,10 +24,6 @@ pub(super) async fn run(clients: &Clients, spec: &WorkloadSpec) {
         let mut watch = clients.client(rng.random_range(0..spec.nodes.len())).watch_events(request.clone());
         let until = Instant::now() + Duration::from_millis(rng.random_range(200..12_000));
         while let Ok(Ok(reply)) = timeout_at(until, watch.next()).await {
-            if matches!(run_state.rollout(), Rollout::Mixed | Rollout::BeforeEvents) {
-                let text = "WatchEvents succeeded while a node ran an earlier release";
-                run_state.report_violation(Violation::new("cluster_version", text));
-            }
             request.cursor = reply.cursor;
             let mut inbox = run_state.events.stream.lock();
             inbox.began_us.get_or_insert(run_state.now_us());

@@ -16,7 +16,6 @@ use crate::clock;
 use crate::faults::Fault;
 use crate::workload::clients::Clients;
 use crate::workload::plan::{ClientFault, Event};
-use crate::workload::run_state::Rollout;
 use crate::workload::spec::WorkloadSpec;
 
 /// Added to a fault's index in the plan.
@@ -36,9 +35,6 @@ pub async fn run(clients: &Clients, spec: &WorkloadSpec) {
 }
 
 async fn inject(clients: &Clients, index: usize, planned: ClientFault, mut rng: StdRng) -> Option<()> {
-    if clients.run_state.rollout() != Rollout::Finalized {
-        return None;
-    }
     let (account, companion) = new_pair(clients, &format!("handoff{index}"), &mut rng).await?;
     let mut transfer = Transfer::draw(clients, &account, (account.primary(), companion), &mut rng);
     let amount = Duration::from_millis(planned.amount);

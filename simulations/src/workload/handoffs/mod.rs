@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 use self::transfer::{CALL_INTERVAL, Transfer};
 use super::clients::Clients;
 use super::clients::account::SimAccount;
-use super::run_state::{Phase, Rollout};
+use super::run_state::Phase;
 use super::spec::WorkloadSpec;
 use crate::summary::Violation;
 
@@ -91,11 +91,8 @@ pub async fn watch_during(clients: &Clients, node: usize, rng: &mut StdRng, faul
     }
 }
 
-/// Checks that a handoff completes after healing, if the cluster version has handoffs.
+/// Checks that a handoff completes after healing.
 pub async fn check_completion(clients: &Clients, spec: &WorkloadSpec) {
-    if clients.run_state.rollout() != Rollout::Finalized {
-        return;
-    }
     let mut rng = spec.rng(RNG_STREAM - 1);
     let hand_off = async {
         let (account, companion) = new_pair(clients, "last-handoff", &mut rng).await?;

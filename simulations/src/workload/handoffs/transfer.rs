@@ -12,7 +12,6 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::{sleep, timeout};
 
 use crate::workload::clients::Clients;
-use crate::workload::operations::version_gate::check_gated;
 
 /// The delay between two calls of one side. Several fit in the shortest stall limit that a run draws.
 pub const CALL_INTERVAL: Duration = Duration::from_millis(700);
@@ -88,13 +87,11 @@ impl<'a> Transfer<'a> {
         let source = self.device(Side::Source);
         let request = request_id(&self.clients.env);
         let actor = self.account.actor("source");
-        let rollout = self.clients.run_state.rollout();
         let route = Route::write(rng.random_range(0..self.clients.node_count()));
         let begin = async |caller: RecordingClient<'_>| {
             caller.begin_handoff(&source, &self.companion.session, self.chunks, self.limits, request).await
         };
         let reply = self.clients.retry(&actor, route, begin).await;
-        check_gated(&self.clients.run_state, "BeginHandoff", rollout, &reply);
         reply.ok().filter(|status| status.state == HandoffState::Transferring)
     }
 

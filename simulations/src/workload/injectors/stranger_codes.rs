@@ -9,7 +9,6 @@ use tokio::time::sleep;
 
 use crate::workload::clients::account::SimAccount;
 use crate::workload::operations::codes::wrong_code;
-use crate::workload::run_state::Rollout;
 
 /// Time for a code to reach its account.
 const ATTACH_DELAY: Duration = Duration::from_millis(500);
@@ -18,10 +17,6 @@ impl SimAccount {
     /// Registers an account, whose owner opens a code ticket and mistypes once. That mismatch shows the checker that
     /// the code has reached the account. Then `count` strangers request codes, and the owner types the right one.
     pub(super) async fn request_strangers_codes(&self, index: usize, count: u64, node: usize) -> Option<()> {
-        // At cluster version 1 the latest code does displace the others.
-        if self.clients.run_state.rollout() != Rollout::Finalized {
-            return None;
-        }
         let name = format!("besieged-{index}");
         let owner = SimAccount::register(&self.clients, &name, self.home, usize::MAX).await?;
         let phone = owner.actor("phone");

@@ -195,7 +195,6 @@ impl Operator<'_> {
 
     async fn grow(&mut self) -> Option<()> {
         (self.clients.node_count() == 1).then_some(())?;
-        // Before cluster version 4 this is refused, and the cluster grows under the default policy.
         self.set_voters(1).await;
         for _ in 1..VOTERS_DEFAULT {
             let node = self.spare.pop()?;
@@ -218,7 +217,7 @@ impl Operator<'_> {
         let index = self.call(Client::topology).await?.regions.len();
         let name = *REGION_NAMES.get(index).filter(|_| index < self.clients.regions.len() + ADDED_REGIONS_MAX)?;
         let node = self.spec.nodes.iter().position(|node| node.starts_with(name));
-        match node.filter(|_| run_state.rollout() == Rollout::Finalized && self.rng.random()) {
+        match node.filter(|_| self.rng.random()) {
             Some(node) => self.send_command(WorldCommand::AddNode(node)).await?,
             None => self.call(async |client| client.add_region(name).await).await?,
         }
@@ -275,7 +274,7 @@ impl Operator<'_> {
     /// node that is down or already runs the current release.
     async fn upgrade(&mut self) -> Option<()> {
         let run_state = &self.clients.run_state;
-        matches!(run_state.rollout(), Rollout::Mixed | Rollout::BeforeEvents).then_some(())?;
+        (run_state.rollout() == Rollout::Mixed).then_some(())?;
         while run_state.rollout() != Rollout::Finalized {
             (run_state.phase() == Phase::Faults).then_some(())?;
             for node in run_state.members() {

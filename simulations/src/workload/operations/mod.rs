@@ -17,4 +17,3 @@ pub mod single_attempts;
 pub mod succession;
 pub mod ticket_setting;
 pub mod tokens;
-pub mod version_gate;

@@ -13,7 +13,6 @@ use rand::rngs::StdRng;
 use crate::net::via_gateway::{origin_of, place_of};
 use crate::summary::Violation;
 use crate::workload::clients::account::SimAccount;
-use crate::workload::run_state::Rollout;
 
 const RULE: &str = "request_context";
 
@@ -32,15 +31,8 @@ impl SimAccount {
         let companion = Actor::new(&name);
         let open = async |caller: RecordingClient<'_>| caller.open(&device, &requester, request).await;
 
-        let before = clients.run_state.rollout();
         let reply = self.call_from(laptop, &companion, route, open).await?;
         let displayed = DisplayedTicket::of(name, device.clone(), reply)?;
-        // While the upgrade is being finalized, either is right, but all scans must agree.
-        let mut is_stored = match before {
-            Rollout::Finalized => Some(true),
-            Rollout::Mixed | Rollout::BeforeEvents if clients.run_state.rollout() == before => Some(false),
-            Rollout::Mixed | Rollout::BeforeEvents | Rollout::Pending => None,
-        };
         for (address, network) in [(phone, NetworkMatch::Same), (elsewhere, NetworkMatch::Different)] {
             if address == elsewhere {
                 self.call_from(elsewhere, &companion, route, open).await?;
@@ -51,7 +43,7 @@ impl SimAccount {
                 caller.scan(&primary, (&displayed.ticket, &displayed.qr.reference), request).await
             };
             let found = self.call_from(address, actor, route, scan).await?.1.context;
-            let expected = is_stored.get_or_insert(found.is_some()).then(|| RequestContext {
+            let expected = Some(RequestContext {
                 network: network.into(),
                 place: place_of(laptop),
                 approver_place: place_of(address),

@@ -20,7 +20,6 @@ use tokio::time::{sleep, timeout};
 
 use crate::summary::Violation;
 use crate::workload::clients::Clients;
-use crate::workload::run_state::Rollout;
 
 /// More than any run lasts, or any clock is wrong.
 pub(super) const OLD_LOGIN_AGE: Duration = Duration::from_hours(24 * 365);
@@ -86,10 +85,6 @@ impl SideAccount<'_> {
 
     pub(super) fn recoveries(&self) -> u64 {
         self.clients.run_state.disturbances.recoveries()
-    }
-
-    pub(super) fn rollout(&self) -> Rollout {
-        self.clients.run_state.rollout()
     }
 
     pub(super) fn node(&mut self) -> usize {

@@ -1,15 +1,15 @@
 //! No log, node registry or data directory has a cluster version that a member does not support, and the version never
 //! falls (I25). A log entry also has no format of a version that the cluster has not reached.
 //!
-//! The version of a log entry comes from the storage schemas of the releases, not from what its commands claim.
+//! The version of a log entry comes from the storage schema of the last release, not from what its commands claim.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kindred_core::cluster::registry::{NodeState, Registry, RegistryStep};
 use kindred_core::cluster::version::ClusterVersion;
+use kindred_core::state::{Key, Record, View as _};
 use kindred_core::state_machine::command::Command;
-use kindred_core::state_machine::state::{Key, Record, View as _};
 use kindred_store::codec;
 use kindred_store::state::StateView;
 
@@ -19,7 +19,7 @@ use crate::world::final_state::position;
 /// The highest cluster versions among the recorded log entries.
 #[derive(Clone, Copy, Default)]
 pub struct LoggedVersions {
-    /// The version of the first release that can read all of them.
+    /// The latest version, once the last release cannot read one of them.
     format: ClusterVersion,
     /// The version that a Finalize step sets.
     finalized: ClusterVersion,
@@ -27,7 +27,9 @@ pub struct LoggedVersions {
 
 impl LoggedVersions {
     pub fn note(&mut self, entry: &Bytes) {
-        self.format = ClusterVersion(kindred_schemas::lowest_version(entry, self.format.0));
+        if self.format < ClusterVersion::LATEST && !kindred_schemas::is_read_by_last_release(entry) {
+            self.format = ClusterVersion::LATEST;
+        }
         if self.finalized >= ClusterVersion::LATEST {
             return;
         }
@@ -69,7 +71,7 @@ impl World {
         let (version, place) = self.highest_version();
         for node in self.members() {
             let name = self.setup.name(node);
-            let supported = self.nodes[node].build(&self.setup).supports;
+            let supported = self.nodes[node].build().supports;
             let has_left = self.checks.versions.registry.nodes.get(&name).is_some_and(|it| it.state == NodeState::Gone);
             if supported < version && !has_left {
                 let text = format!("{place} has cluster version {version}, but {name} supports only {supported}");

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kindred_core::id::ShardId;
-use kindred_core::state_machine::state::Key;
+use kindred_core::state::Key;
 use kindred_store::keys;
 
 use crate::world::World;

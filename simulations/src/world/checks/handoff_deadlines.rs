@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use kindred_core::handoff::Handoff;
 use kindred_core::id::{AccountId, SessionId, ShardId};
-use kindred_core::state_machine::state::{Key, Record, Shard, Timer, View as _};
+use kindred_core::state::{Key, Record, Shard, Timer, View as _};
 use kindred_store::codec::decode_record;
 use kindred_store::keys;
 use kindred_store::state::StateView;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kindred_core::cluster::shard_map::{FIRST_EPOCH, ShardMap};
 use kindred_core::id::{AccountId, ShardId};
-use kindred_core::state_machine::state::Key;
+use kindred_core::state::Key;
 use kindred_store::keys;
 use kindred_store::state::StateView;
 

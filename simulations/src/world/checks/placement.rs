@@ -6,10 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kindred_core::cluster::assignment::Assignment;
-use kindred_core::cluster::features::Feature;
 use kindred_core::cluster::registry::{NodeState, Registry};
 use kindred_core::cluster::shard_map::ShardMap;
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::ShardId;
 use kindred_core::limits::MOVES_MAX;
 use serde::Deserialize;
@@ -103,13 +101,6 @@ impl World {
         let after = self.registry().clone();
         let before = std::mem::replace(&mut self.checks.placement.assignments, after.assignments.clone());
         self.checks.placement.changed_at = self.elapsed();
-        if after.cluster_version < ClusterVersion::PARTIAL_PLACEMENT && !after.assignments.is_empty() {
-            let text = format!("shards are assigned to nodes at cluster version {}", after.cluster_version);
-            self.report("assigned_too_early", text);
-        }
-        if !self.setup.features.contains(&Feature::AutomaticPlacement) && !after.assignments.is_empty() {
-            self.report("assigned_too_early", "shards are assigned although no node enables that".to_owned());
-        }
         self.check_copies(&before, &after.assignments);
         self.check_stability(&after);
         self.check_plan(&before, &after.assignments);

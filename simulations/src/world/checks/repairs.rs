@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kindred_core::id::ShardId;
-use kindred_core::state_machine::state::Key;
+use kindred_core::state::Key;
 use kindred_store::engine::{Column, Read as _};
 use kindred_store::keys;
 

@@ -7,13 +7,13 @@ use kindred_core::cluster::slots::Slots;
 use kindred_core::disaster_recovery::repair::Repair;
 use kindred_core::id::{AccountId, RequestId, SessionId, TicketId};
 use kindred_core::migration::account::MoveStep;
-use kindred_core::migration::history::HistoryPiece;
-use kindred_core::model::{self as stored, DirectoryEntry, TicketReplies};
+use kindred_core::model as stored;
+use kindred_core::model::{DirectoryEntry, TicketReplies};
+use kindred_core::outcome::{Outcome, Reply};
+use kindred_core::state::{HistoryPiece, Key, Record, Shard, View as _};
 use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::memory::Memory;
-use kindred_core::state_machine::outcome::{Outcome, Reply};
 use kindred_core::state_machine::properties::Scope;
-use kindred_core::state_machine::state::{Key, Record, Shard, View as _};
 
 use super::RealShard;
 use super::times::Times as _;

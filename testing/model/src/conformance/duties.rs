@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use kindred_core::account::suspension::Suspension;
 use kindred_core::id::{AccountId, SessionId, ShardId};
 use kindred_core::model::{AuditKind, EndReason};
+use kindred_core::state::{Change, Key, Record};
 use kindred_core::state_machine::command::{Command, Entry, Invocation};
 use kindred_core::state_machine::memory::Memory;
-use kindred_core::state_machine::state::{Change, Key, Record};
 
 use super::abstraction::{self, Access, access};
 use super::{Conformance, Mismatch, require_equal};
@@ -140,10 +140,10 @@ pub(super) fn check_floors(before: &Memory, entry: &Entry, log_index: u64, chang
         let own = new.audit_trail.iter().filter(|it| it.log_index == log_index && it.version > old.record_version);
         for event in own {
             let is_published = match event.kind {
-                AuditKind::Locked if entry.is_version_4 => batch.is_some_and(|it| {
+                AuditKind::Locked if entry.has_revocation_rules => batch.is_some_and(|it| {
                     it.token_floors.iter().any(|floor| floor.account == new.id && floor.auth_epoch > old.auth_epoch)
                 }),
-                AuditKind::KeyRotated if entry.is_version_5 => batch.is_some_and(|it| {
+                AuditKind::KeyRotated if entry.has_removal_rules => batch.is_some_and(|it| {
                     it.key_floors
                         .iter()
                         .any(|floor| (Some(floor.session), floor.key_generation) == (event.session, event.value))

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use kindred_core::account::event_log::{AccountEvent, EventBatch, EventKind, EventPosition};
 use kindred_core::id::{AccountId, SessionId, ShardId};
+use kindred_core::state::{Change, Key, Record};
 use kindred_core::state_machine::command::Entry;
 use kindred_core::state_machine::memory::Memory;
-use kindred_core::state_machine::state::{Change, Key, Record};
 
 use super::{Position, require_equal};
 use crate::spec::{Model, Step, number_after};

@@ -30,11 +30,11 @@ use kindred_core::id::{Digest, RegionIndex, RequestId, ShardId};
 use kindred_core::migration::account::MoveStep;
 use kindred_core::migration::slots::SlotMigrationStep;
 use kindred_core::model::Rejection;
-use kindred_core::state_machine::apply::apply;
+use kindred_core::outcome::Reply;
+use kindred_core::state::{Change, Key, Record};
+use kindred_core::state_machine::apply::{ApplyResult, apply};
 use kindred_core::state_machine::command::{Command, Entry, Invocation};
 use kindred_core::state_machine::memory::Memory;
-use kindred_core::state_machine::outcome::Reply;
-use kindred_core::state_machine::state::{ApplyResult, Change, Key, Record};
 
 pub use self::abstraction::State;
 use self::abstraction::{Access, access};
@@ -209,8 +209,8 @@ impl Conformance {
             entropy: Digest(entry.entropy),
             wall_ms: entry.wall_ms,
             is_compact: entry.is_compact,
-            is_version_4: entry.is_version_4,
-            is_version_5: entry.is_version_5,
+            has_revocation_rules: entry.has_revocation_rules,
+            has_removal_rules: entry.has_removal_rules,
             steady_wall_ms: entry.steady_wall_ms,
             has_lock_events: entry.has_lock_events,
             events: (entry.event_retention_ms > 0).then_some(&events.expected),

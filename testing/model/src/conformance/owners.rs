@@ -6,8 +6,8 @@ use kindred_core::code::{CodeIndex, Codes};
 use kindred_core::handoff::State as HandoffState;
 use kindred_core::id::ShardId;
 use kindred_core::model::TicketState;
+use kindred_core::state::{Key, Record};
 use kindred_core::state_machine::command::Command;
-use kindred_core::state_machine::state::{Key, Record};
 
 use super::abstraction::{self, Access, State, access};
 use super::difference::require_equal;

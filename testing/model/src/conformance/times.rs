@@ -3,9 +3,8 @@
 
 use std::sync::Arc;
 
-use kindred_core::account::account_recovery::AccountRecovery;
-use kindred_core::model::{Rejection, Session, Stub, Ticket, TicketState, Tombstone};
-use kindred_core::state_machine::outcome::{Outcome, Reply, SweepResult};
+use kindred_core::model::{AccountRecovery, Rejection, Session, Stub, Ticket, TicketState, Tombstone};
+use kindred_core::outcome::{Outcome, Reply, SweepResult};
 
 use super::State;
 use crate::spec::{Account, Clock, Ended, Replies, Status};

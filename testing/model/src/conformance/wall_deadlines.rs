@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kindred_core::id::{AccountId, SessionId, ShardId};
 use kindred_core::limits::TICK_EXPIRIES_MAX;
+use kindred_core::state::{Change, Key, Record};
 use kindred_core::state_machine::command::{Command, Entry};
 use kindred_core::state_machine::memory::Memory;
-use kindred_core::state_machine::state::{Change, Key, Record};
 
 use super::abstraction::{Access, access};
 use crate::spec::Subject;
@@ -38,7 +38,7 @@ impl WallDeadlines {
                 return Err(format!("session {session} is live, although its lifetime has passed on the wall clock"));
             }
         }
-        for change in changes.iter().filter(|_| entry.is_version_5) {
+        for change in changes.iter().filter(|_| entry.has_removal_rules) {
             if let (Key::Change(id, _), Some(Record::Change(change))) = change {
                 let added = change.added.iter().filter(|it| it.linked_wall_ms == entry.wall_ms);
                 deadlines.extend(added.filter_map(|it| Some((it.expires_wall_ms()?, id.clone(), it.id))));

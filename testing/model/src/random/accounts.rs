@@ -1,15 +1,14 @@
 //! Draws the commands that create, join and revoke accounts, and those that name no session.
 
 use kindred_core::account::access::Login;
-use kindred_core::account::bundle::Bundle;
 use kindred_core::account::event_log::WebhookProgress;
 use kindred_core::account::join::Join;
 use kindred_core::crypto::ticket_keys::TicketKeys;
 use kindred_core::id::{AccountId, ClaimId, Digest, RegionIndex, ShardId};
-use kindred_core::migration::history::{HistoryPiece, PieceSet};
+use kindred_core::migration::bundle::Bundle;
+use kindred_core::state::{HistoryPiece, Key, PieceSet, Record, Shard, View as _};
 use kindred_core::state_machine::command::{Command, Principal};
 use kindred_core::state_machine::query::{Answer, Query, answer};
-use kindred_core::state_machine::state::{Key, Record, Shard, View as _};
 use rand::RngExt as _;
 use rand::seq::IteratorRandom as _;
 
@@ -38,7 +37,7 @@ impl Cluster {
             let Answer::Export(page) = exported.ok()? else { return None };
             let mut bundle = page.bundles.into_iter().choose(&mut self.rng)?;
             bundle.account.id = account;
-            if self.is_version_5() && self.rng.random_bool(0.5) {
+            if self.has_removal_rules() && self.rng.random_bool(0.5) {
                 self.stage_history(shard_of(home), &mut bundle);
             }
             self.send(shard_of(home), operator(), Command::Install { bundle: Box::new(bundle), claim, home });
@@ -93,7 +92,7 @@ impl Cluster {
 
     /// Sends the first login of a claimed id, from a phone or from a device that joins.
     fn create(&mut self, account: AccountId, claim: ClaimId, home: RegionIndex) {
-        if self.is_version_4() && self.rng.random_bool(0.25) {
+        if self.has_revocation_rules() && self.rng.random_bool(0.25) {
             return self.send_join(account, Some(claim), home);
         }
         let device_key = self.key();
@@ -104,7 +103,7 @@ impl Cluster {
     }
 
     pub(super) fn join(&mut self) -> Option<()> {
-        self.is_version_4().then_some(())?;
+        self.has_revocation_rules().then_some(())?;
         let (_, account) = self.account()?;
         self.send_join(account.id, None, account.home);
         Some(())
@@ -113,7 +112,7 @@ impl Cluster {
     fn send_join(&mut self, account: AccountId, claim: Option<ClaimId>, home: RegionIndex) {
         let join = Join {
             login: self.login(&account),
-            is_login_undated: self.is_version_5() && self.rng.random_bool(0.3),
+            is_login_undated: self.has_removal_rules() && self.rng.random_bool(0.3),
             account,
             claim,
             home,
@@ -130,7 +129,7 @@ impl Cluster {
 
     /// `share` is the probability that there is one.
     pub(super) fn lifetime_ms(&mut self, share: f64) -> u64 {
-        match self.is_version_4() && self.rng.random_bool(share) {
+        match self.has_revocation_rules() && self.rng.random_bool(share) {
             true if self.rarely() => self.pick([999, 365 * DAY_MS + 1, u64::MAX]),
             true => self.pick([1_000, 8_000, 60_000, 2 * DAY_MS, 365 * DAY_MS]),
             false => 0,
@@ -138,7 +137,7 @@ impl Cluster {
     }
 
     pub(super) fn set_name(&mut self) -> Option<()> {
-        self.is_version_4().then_some(())?;
+        self.has_revocation_rules().then_some(())?;
         let (shard, of) = self.account()?;
         let caller = if self.rng.random_bool(0.8) { operator() } else { self.caller(shard, &of) };
         let name = self.pick(["", "Ann", "é", "A\nB", "\u{202E}nnA", "\u{2066}"]).repeat(self.pick([1, 1, 128, 129]));
@@ -149,12 +148,12 @@ impl Cluster {
     /// Lets sessions expire between the other commands.
     pub(super) fn tick(&mut self) -> Option<()> {
         let shard = shard_of(self.pick(REGIONS));
-        self.is_version_4().then(|| self.send(shard, Principal::Cluster, Command::Tick))
+        self.has_revocation_rules().then(|| self.send(shard, Principal::Cluster, Command::Tick))
     }
 
     /// Wall clocks are random here, so a login of the middle age is revoked about half of the time.
     fn login(&mut self, id: &AccountId) -> Login {
-        let age_ms = if self.is_version_4() { self.pick([0, 1 << 39, u64::MAX]) } else { 0 };
+        let age_ms = if self.has_revocation_rules() { self.pick([0, 1 << 39, u64::MAX]) } else { 0 };
         match self.memory(DIRECTORY).records.get(&Key::Directory(id.clone())) {
             Some(Record::Directory(entry)) => Login::new(age_ms, entry.logins_revoked_wall_ms),
             _ => Login::default(),
@@ -163,7 +162,7 @@ impl Cluster {
 
     /// Revokes an id that may be unclaimed, claimed, live or deleted.
     pub(super) fn revoke_access(&mut self) -> Option<()> {
-        self.is_version_4().then_some(())?;
+        self.has_revocation_rules().then_some(())?;
         let account = AccountId::new(format!("account-{}", self.rng.random_range(0..5)).as_bytes())?;
         let Some(home) = self.home_of(&account).filter(|_| !self.rarely()) else {
             self.send(DIRECTORY, Principal::Cluster, Command::RevokeUnclaimed { account });

@@ -5,12 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use kindred_core::id::{AccountId, RegionIndex, RequestId, ShardId};
 use kindred_core::limits::SILENCE_MS;
 use kindred_core::migration::account::{MoveStep, StepTarget, pending_steps};
-use kindred_core::migration::history::HistoryPiece;
 use kindred_core::model::{DirectoryState, Method, TicketOutcome, TicketState};
+use kindred_core::outcome::{Effect, Outcome, Reply, SweepResult};
+use kindred_core::state::{HistoryPiece, Key, Record, Shard, Timer, View as _};
 use kindred_core::state_machine::command::{Command, Entry, Invocation, Principal};
 use kindred_core::state_machine::memory::Memory;
-use kindred_core::state_machine::outcome::{Effect, Outcome, Reply, SweepResult};
-use kindred_core::state_machine::state::{Key, Record, Shard, Timer, View as _};
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
@@ -84,12 +83,12 @@ impl Cluster {
         if self.rng.random_bool(0.7) { self.flush() } else { Ok(()) }
     }
 
-    pub fn is_version_4(&self) -> bool {
+    pub fn has_revocation_rules(&self) -> bool {
         self.is_compact && self.has_events
     }
 
-    pub fn is_version_5(&self) -> bool {
-        self.is_version_4() && self.has_removal_rules
+    pub fn has_removal_rules(&self) -> bool {
+        self.has_revocation_rules() && self.has_removal_rules
     }
 
     /// Its times are the number of entries so far.
@@ -190,7 +189,7 @@ impl Cluster {
             (shard, step) = (shard_of(from), MoveStep::Abort { account: id.clone(), home_epoch });
         }
         if let MoveStep::Stage(payload) = &mut step
-            && self.is_version_5()
+            && self.has_removal_rules()
             && self.rng.random_bool(0.5)
         {
             let pieces = payload.take_pieces(self.rng.random_range(1..20_000));
@@ -233,11 +232,11 @@ impl Cluster {
                 is_compact,
                 event_retention_ms,
                 commands,
-                is_version_4: self.is_version_4(),
-                is_version_5: self.is_version_5(),
+                has_revocation_rules: self.has_revocation_rules(),
+                has_removal_rules: self.has_removal_rules(),
                 // Wall clocks are random, so a steady one in every entry would end most lifetimes at once.
-                steady_wall_ms: if self.is_version_5() && self.rng.random_bool(0.1) { wall_ms } else { 0 },
-                has_lock_events: self.is_version_4(),
+                steady_wall_ms: if self.has_removal_rules() && self.rng.random_bool(0.1) { wall_ms } else { 0 },
+                has_lock_events: self.has_revocation_rules(),
             };
             let region = self.conformance.shard(shard).unwrap().region;
             let result = self.conformance.commit(self.position(shard), region, &entry).map_err(|it| it.to_string())?;

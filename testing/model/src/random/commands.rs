@@ -2,8 +2,8 @@
 
 use kindred_core::id::{AccountId, PublicKey, SessionId, ShardId};
 use kindred_core::model::{Account, Device, Scan};
+use kindred_core::state::{Key, Record, View as _};
 use kindred_core::state_machine::command::Principal;
-use kindred_core::state_machine::state::{Key, Record, View as _};
 use rand::RngExt as _;
 use rand::distr::Distribution as _;
 use rand::distr::weighted::WeightedIndex;

@@ -6,8 +6,8 @@ use kindred_core::crypto::canonical::sha256;
 use kindred_core::handoff::{HandoffStep, Manifest, Report, Timeouts};
 use kindred_core::id::{RequestId, SessionId, ShardId, Signature};
 use kindred_core::model::{Account, Role};
+use kindred_core::state::{Key, Record, Shard};
 use kindred_core::state_machine::command::{Command, Principal};
-use kindred_core::state_machine::state::{Key, Record, Shard};
 use rand::RngExt as _;
 
 use super::cluster::{Cluster, REGIONS, shard_of};
@@ -36,7 +36,7 @@ impl Cluster {
                 (caller, Command::ReplacePrimary { account, device_key, device, keep_companions, ends })
             }
             40..43 => {
-                let keeps_wait = self.is_version_5() && self.rng.random();
+                let keeps_wait = self.has_removal_rules() && self.rng.random();
                 (
                     caller,
                     Command::SignOutPrimary { account, end_companions: self.rng.random(), set_version, keeps_wait },
@@ -91,7 +91,7 @@ impl Cluster {
                 end_companions: false,
                 wait_ms: self.pick([0, 30_000]),
                 login_age_ms: self.pick([0, 60_000, 1 << 40]),
-                is_undated: self.is_version_5() && self.rng.random(),
+                is_undated: self.has_removal_rules() && self.rng.random(),
             },
             (recovery, draw) => AccountRecoveryStep::Start {
                 device_key: recovery.filter(|_| draw == 8).map_or_else(|| self.key(), |it| it.device_key),

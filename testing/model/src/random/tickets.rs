@@ -3,11 +3,12 @@
 use kindred_core::code::MatchNumber;
 use kindred_core::crypto::canonical::sha256;
 use kindred_core::id::{AccountId, RequestId, Signature, Slot, TicketId};
-use kindred_core::linking::terms::{StepUp, TicketTerms};
-use kindred_core::model::{Approval, ApprovalKind, Method, Requester, RequesterContext, Scan, Ticket, TicketState};
+use kindred_core::model::{
+    Approval, ApprovalKind, Method, Requester, RequesterContext, Scan, StepUp, Ticket, TicketState, TicketTerms,
+};
+use kindred_core::state::Record;
 use kindred_core::state_machine::apply::link_command;
 use kindred_core::state_machine::command::{Command, Decision, Invocation, Principal};
-use kindred_core::state_machine::state::Record;
 use rand::RngExt as _;
 use rand::seq::IteratorRandom as _;
 
@@ -23,7 +24,7 @@ impl Cluster {
         let ticket = TicketId::compose(region, Slot::of(device_key.as_bytes()), &device_key, &request);
         let method = match self.rng.random_bool(0.25) {
             true => Method::Code { account: self.account()?.1.id, wrong_tries: 0 },
-            false if self.is_version_4() && self.rng.random_bool(0.2) => Method::UnboundCode,
+            false if self.has_revocation_rules() && self.rng.random_bool(0.2) => Method::UnboundCode,
             false => Method::Qr,
         };
         let terms = self.is_compact.then(|| TicketTerms {

@@ -3,8 +3,8 @@
 
 use kindred_core::id::{AccountId, ClaimId, RegionIndex};
 use kindred_core::model::{DirectoryEntry, DirectoryState, EndReason, Rejection, Role, Tombstone};
+use kindred_core::outcome::{Outcome, Reply};
 use kindred_core::state_machine::command::Principal;
-use kindred_core::state_machine::outcome::{Outcome, Reply};
 
 use super::account::Cause;
 use super::account_recovery::cancel_recovery_for;
@@ -34,7 +34,7 @@ pub(super) fn unclaimed_entry(id: &AccountId) -> DirectoryEntry {
 /// A device that was removed must not return through a login that it holds, or a recovery that it began (I50).
 pub(super) fn shut_out(account: &mut Account, step: &Step<'_>, cause: &Cause, ended: &[Tombstone]) {
     use EndReason as E;
-    for Tombstone { session, reason, .. } in ended.iter().filter(|_| step.is_version_5) {
+    for Tombstone { session, reason, .. } in ended.iter().filter(|_| step.has_removal_rules) {
         let is_removed = ![E::SelfLogout, E::SessionExpired, E::CompanionIdle, E::PrimaryReplaced, E::AccountDeleted]
             .contains(reason);
         let is_distrusted = *reason == E::CredentialCompromised || session.role == Role::Primary;

@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use kindred_core::account::account_recovery::AccountRecovery;
 use kindred_core::handoff::Handoff;
 use kindred_core::id::{AccountId, ClaimId, Digest, PublicKey, RegionIndex, RequestId, SessionId, TicketId};
 use kindred_core::model::{
-    Activity, Actor, AuditEvent, AuditKind, Deletion, Device, EndReason, Rejection, Role, Session, SetChange, Stub,
-    TicketOutcome, Tombstone,
+    AccountRecovery, Activity, Actor, AuditEvent, AuditKind, Deletion, Device, EndReason, Rejection, Role, Session,
+    SetChange, Stub, TicketOutcome, Tombstone,
 };
-use kindred_core::state_machine::outcome::{Outcome, Reply};
+use kindred_core::outcome::{Outcome, Reply};
 
 use super::access::shut_out;
 use super::event_log::announce_change;
@@ -193,7 +192,7 @@ impl Account {
     fn end(&mut self, step: &Step<'_>, cause: &Cause, id: SessionId, reason: EndReason) -> Option<Tombstone> {
         let session = self.sessions.remove(self.sessions.iter().position(|session| session.id == id)?);
         self.ended_keys.insert(hashes::ended_key(&self.id, &session.device_key), id);
-        if step.is_version_4 && reason != EndReason::SessionExpired {
+        if step.has_revocation_rules && reason != EndReason::SessionExpired {
             self.signed_out_wall_ms = step.wall_ms;
         }
         let tombstone = Tombstone {

@@ -2,12 +2,12 @@
 //!
 //! The primary or an operator can waive that period: for one recovery by approving it, or by signing the primary out.
 
-use kindred_core::account::account_recovery::{AccountRecovery, AccountRecoveryStep};
+use kindred_core::account::account_recovery::AccountRecoveryStep;
 use kindred_core::account::event_log::EventKind;
 use kindred_core::id::{AccountRecoveryId, PublicKey, SessionId};
-use kindred_core::model::{Actor, AuditKind, Device, Rejection, Role};
+use kindred_core::model::{AccountRecovery, Actor, AuditKind, Device, Rejection, Role};
+use kindred_core::outcome::{Outcome, Reply};
 use kindred_core::state_machine::command::Principal;
-use kindred_core::state_machine::outcome::{Outcome, Reply};
 
 use super::access::require_later_login;
 use super::account::{Cause, audit_for};
@@ -73,14 +73,14 @@ impl Account {
         require_later_login(step, login.age_ms, self.logins_revoked_wall_ms)?;
         self.require_unlocked()?;
         self.require_unused(device_key, None)?;
-        let may_be_void = step.is_version_5 && login.is_undated && self.logins_revoked_wall_ms > 0;
+        let may_be_void = step.has_removal_rules && login.is_undated && self.logins_revoked_wall_ms > 0;
         let must_wait = !self.awaits_primary || may_be_void;
         let is_repeat = self.pending(step).is_some_and(|it| {
-            let waits_needlessly = step.is_version_5 && !must_wait && step.now() < it.ready_at_ms;
+            let waits_needlessly = step.has_removal_rules && !must_wait && step.now() < it.ready_at_ms;
             (it.device_key, it.end_companions) == (device_key, end_companions) && !waits_needlessly
         });
         if !is_repeat {
-            if step.is_version_5 {
+            if step.has_removal_rules {
                 require_later_login(step, login.age_ms, self.signed_out_wall_ms)?;
             }
             let id = hashes::recovery_id(step);
@@ -179,7 +179,7 @@ pub(super) fn cancel_recovery_for(account: &mut Account, step: &Step<'_>, cause:
 /// The primary that hands over in this step, which answers for its successor if it turns out to be stolen (I64).
 pub(super) fn predecessor(step: &Step<'_>) -> Option<SessionId> {
     match step.invocation.principal {
-        Principal::Session { session, .. } if step.is_version_5 => Some(session),
+        Principal::Session { session, .. } if step.has_removal_rules => Some(session),
         _ => None,
     }
 }

@@ -2,7 +2,7 @@
 
 use kindred_core::id::{AccountId, ClaimId, RegionIndex};
 use kindred_core::model::{DirectoryEntry, DirectoryState as S, Rejection};
-use kindred_core::state_machine::outcome::{Outcome, Reply};
+use kindred_core::outcome::{Outcome, Reply};
 
 use super::access::unclaimed_entry;
 use super::registration::{deletion_before, epoch_after};
@@ -56,7 +56,8 @@ impl Model {
     fn claimed(&mut self, step: &Step<'_>, id: &AccountId, claim: ClaimId) -> Result<&mut DirectoryEntry, Rejection> {
         let entry =
             self.directory.get_mut(id).filter(|it| it.state != S::Unclaimed).ok_or(Rejection::AccountNotFound)?;
-        if step.is_version_5 && entry.state != S::Deleted && deletion_before(claim) > deletion_before(entry.claim) {
+        if step.has_removal_rules && entry.state != S::Deleted && deletion_before(claim) > deletion_before(entry.claim)
+        {
             entry.claim = claim;
         }
         require(entry.claim == claim, Rejection::AccountExists)?;

@@ -6,8 +6,8 @@ use kindred_core::account::event_log::{AccountEvent, EventKind, SessionSummary, 
 use kindred_core::handoff::{Side, State};
 use kindred_core::id::{AccountId, SessionId, TicketId};
 use kindred_core::model::{Rejection, Requester, Role, Session, Tombstone};
+use kindred_core::outcome::{Outcome, Reply};
 use kindred_core::state_machine::command::Command;
-use kindred_core::state_machine::outcome::{Outcome, Reply};
 
 use super::handoff::stall_at;
 use super::repair::incarnation_base;
@@ -30,7 +30,7 @@ impl Account {
             sequence: self.last_event,
             set_version,
             kind,
-            generation: step.is_version_4.then(|| deletion_before(self.claim).unwrap_or(0)),
+            generation: step.has_revocation_rules.then(|| deletion_before(self.claim).unwrap_or(0)),
         });
     }
 }

@@ -3,8 +3,8 @@
 use kindred_core::handoff::{Handoff, HandoffStep, Liveness, Manifest, Report, Side, Stall, State, Timeouts};
 use kindred_core::id::SessionId;
 use kindred_core::model::{Rejection, Tombstone};
+use kindred_core::outcome::{Outcome, Reply};
 use kindred_core::state_machine::command::Principal;
-use kindred_core::state_machine::outcome::{Outcome, Reply};
 
 use super::time::{DAY_MS, HOUR_MS};
 use super::{Account, Model, Step, require};

@@ -3,8 +3,8 @@
 
 use kindred_core::account::join::Join;
 use kindred_core::model::{Rejection, Role, Session};
+use kindred_core::outcome::{Outcome, Reply};
 use kindred_core::state_machine::command::Principal;
-use kindred_core::state_machine::outcome::{Outcome, Reply};
 
 use super::access::require_later_login;
 use super::lifetime::{require_lifetime, with_lifetime};

@@ -5,8 +5,8 @@ use kindred_core::model::{
     Actor, Approval, ApprovalKind, Device, EndReason, Receipt, Rejection, Role, Scan, Session, Ticket, TicketOutcome,
     TicketState,
 };
+use kindred_core::outcome::{Outcome, Reply};
 use kindred_core::state_machine::command::{Command, Decision};
-use kindred_core::state_machine::outcome::{Outcome, Reply};
 
 use super::account::Cause;
 use super::lifetime::{grantable_ms, shorter, with_lifetime};
@@ -43,7 +43,7 @@ impl Account {
         let is_valid = link.approver_key.is_none_or(|signed_with| signed_with == approver.device_key)
             && (approval.ticket, approval.device_key_hash) == (ticket, hashes::of_bytes(key.as_bytes()));
         require(is_valid, Rejection::ApprovalInvalid)?;
-        if step.is_version_5 {
+        if step.has_removal_rules {
             require_past_quarantine(approver, step.now())?;
         }
         self.require_unlocked()?;

@@ -3,8 +3,8 @@
 use kindred_core::account::event_log::EventKind;
 use kindred_core::id::{AccountId, PublicKey, SessionId};
 use kindred_core::model::{Actor, AuditKind, Connection, Rejection, Role, Session};
+use kindred_core::outcome::{Outcome, Reply};
 use kindred_core::state_machine::command::Principal;
-use kindred_core::state_machine::outcome::{Outcome, Reply};
 
 use super::account::seen_now;
 use super::permissions::Caller;

@@ -51,10 +51,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use kindred_core::account::event_log::{AccountEvent, Webhooks};
 use kindred_core::id::{AccountId, Digest, RegionIndex, RequestId, SessionId, TicketId};
 use kindred_core::migration::account::MoveStep;
-use kindred_core::migration::history::HistoryPiece;
 use kindred_core::model::{Actor, DirectoryEntry, Rejection, Stub};
+use kindred_core::outcome::{Outcome, Reply};
+use kindred_core::state::HistoryPiece;
 use kindred_core::state_machine::command::{Command, Invocation, Principal};
-use kindred_core::state_machine::outcome::{Outcome, Reply};
 
 pub use self::account::{Account, Ended, Status};
 pub use self::event_log::number_after;
@@ -107,8 +107,8 @@ pub struct Step<'a> {
     pub wall_ms: u64,
     /// Whether the entry was written at cluster version 2 or later.
     pub is_compact: bool,
-    pub is_version_4: bool,
-    pub is_version_5: bool,
+    pub has_revocation_rules: bool,
+    pub has_removal_rules: bool,
     pub steady_wall_ms: u64,
     pub has_lock_events: bool,
     /// Receives the command's events. `None` if its entry records none, as before cluster version 3.
@@ -143,7 +143,7 @@ impl Model {
             return retried;
         }
         let reply = invalid_field.map_or_else(|| self.decide(step), |field| Err(Rejection::InvalidRequest(field)));
-        if !(step.is_version_4 && reply == Err(access::OLD_LOGIN)) {
+        if !(step.has_revocation_rules && reply == Err(access::OLD_LOGIN)) {
             self.store_reply(step, &reply);
         }
         (reply, step.log_index)

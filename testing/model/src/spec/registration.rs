@@ -4,8 +4,8 @@
 use kindred_core::account::access::Login;
 use kindred_core::id::{ClaimId, PublicKey};
 use kindred_core::model::{Deletion, Device, Rejection, Role};
+use kindred_core::outcome::{Outcome, Reply};
 use kindred_core::state_machine::command::Principal;
-use kindred_core::state_machine::outcome::{Outcome, Reply};
 
 use super::access::require_later_login;
 use super::account::stub_of;

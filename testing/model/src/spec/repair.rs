@@ -3,15 +3,15 @@
 
 use std::collections::BTreeMap;
 
-use kindred_core::account::bundle::Bundle;
 use kindred_core::disaster_recovery::repair::{LostSession, Repair};
 use kindred_core::id::{ClaimId, SessionId};
+use kindred_core::migration::bundle::Bundle;
 use kindred_core::model::{
     Activity, Actor, AuditKind, Device, EndReason, Rejection, Role, Session, Stub, TicketOutcome, Tombstone,
 };
+use kindred_core::outcome::{Outcome, Reply};
+use kindred_core::state::{Key, Record};
 use kindred_core::state_machine::command::Principal;
-use kindred_core::state_machine::outcome::{Outcome, Reply};
-use kindred_core::state_machine::state::{Key, Record};
 
 use super::account::{Cause, seen_now};
 use super::link::DECISION_KEPT_MS;
@@ -29,7 +29,7 @@ pub(super) fn incarnation_base(number: u64) -> u64 {
 /// Soon after a disaster recovery, an operator can sign out a session that its account does not know.
 pub(super) fn sign_out_lost(step: &mut Step<'_>, session: SessionId, reason: EndReason) -> Reply {
     let is_operator = matches!(step.invocation.principal, Principal::Operator(_));
-    require(step.is_version_4 && is_operator && step.shard.clock.is_repairing(), Rejection::SessionUnknown)?;
+    require(step.has_revocation_rules && is_operator && step.shard.clock.is_repairing(), Rejection::SessionUnknown)?;
     let stub = Stub { session, seq: 0, reason, log_index: 0, status_index: 0 };
     Ok(Outcome::EndedBefore(*step.shard.lost_sign_outs.entry(session).or_insert(stub)))
 }
@@ -105,7 +105,7 @@ impl Account {
     pub(super) fn import(&mut self, step: &Step<'_>, bundle: &Bundle, claim: ClaimId) -> Reply {
         require(matches!(step.invocation.principal, Principal::Operator(_)), Rejection::CallerNotAllowed)?;
         let generation = deletion_before(bundle.account.claim).filter(|it| *it < bundle.account.set_version);
-        let keeps_claim = step.is_version_5 && generation > deletion_before(claim);
+        let keeps_claim = step.has_removal_rules && generation > deletion_before(claim);
         let is_retry = if keeps_claim {
             self.audit_trail.iter().any(|it| it.kind == AuditKind::Imported && it.command == step.invocation.request)
         } else {
@@ -137,9 +137,10 @@ impl Account {
             self.sessions.push(Session { activity, connection: None, ..session_here(step, bundle.time_ms, session) });
         }
         let (mut tombstones, stubs) = imported_history(step, bundle);
-        let sign_outs = tombstones.iter().filter(|it| step.is_version_4 && it.reason != EndReason::SessionExpired);
+        let sign_outs =
+            tombstones.iter().filter(|it| step.has_revocation_rules && it.reason != EndReason::SessionExpired);
         self.signed_out_wall_ms = sign_outs.map(|it| it.wall_ms).max().unwrap_or(0);
-        if step.is_version_5 {
+        if step.has_removal_rules {
             self.signed_out_wall_ms = self.signed_out_wall_ms.max(from.signed_out_wall_ms);
             self.logins_revoked_wall_ms = self.logins_revoked_wall_ms.max(from.logins_revoked_wall_ms);
         }
@@ -188,7 +189,7 @@ impl Account {
         self.require_unused(key, None)?;
         if let Some(live) = live {
             require(lost.key_generation > live.key_generation, Rejection::ProofInvalid)?;
-            let rotations = if step.is_version_5 { lost.key_generation - live.key_generation } else { 1 };
+            let rotations = if step.has_removal_rules { lost.key_generation - live.key_generation } else { 1 };
             return Ok(Outcome::Session(Box::new(self.set_key(step, id, key, rotations)?)));
         }
         require(self.auth_epoch == incarnation_base(self.auth_epoch), Rejection::SessionUnknown)?;

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use kindred_core::account::account_recovery::AccountRecoveryStep;
 use kindred_core::id::{PublicKey, RegionIndex, RequestId};
 use kindred_core::model::{Method, Rejection, Scan, TicketState};
+use kindred_core::outcome::{Outcome, Reply};
 use kindred_core::state_machine::command::{Command, Invocation, Principal};
-use kindred_core::state_machine::outcome::{Outcome, Reply};
 
 use super::ticket::as_signed;
 use super::time::Retention;

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use kindred_core::account::event_log::EventKind;
 use kindred_core::id::{AccountId, PublicKey, SessionId};
 use kindred_core::model::{AuditKind, Deletion, Device, EndReason, Rejection, Role, Session, Tombstone};
+use kindred_core::outcome::{Outcome, Reply, SweepResult};
 use kindred_core::state_machine::command::Principal;
-use kindred_core::state_machine::outcome::{Outcome, Reply, SweepResult};
 
 use super::account::{Cause, stub_of};
 use super::account_recovery::predecessor;
@@ -111,7 +111,7 @@ impl Account {
             self.logins_revoked_wall_ms = step.wall_ms;
         }
         // An operator's waiver holds for an undated login too.
-        if step.is_version_5 && of_primary == EndReason::AdminRevoked && !keeps_wait {
+        if step.has_removal_rules && of_primary == EndReason::AdminRevoked && !keeps_wait {
             self.logins_revoked_wall_ms = 0;
             self.signed_out_wall_ms = step.wall_ms;
         }
@@ -166,7 +166,7 @@ impl Account {
         self.announce(step, self.set_version, EventKind::AccountDeleted(step.actor()));
         let set_version = self.set_version;
         let logins_revoked_wall_ms = match step.invocation.principal {
-            _ if !step.is_version_4 => 0,
+            _ if !step.has_revocation_rules => 0,
             Principal::Operator(_) => step.wall_ms,
             _ => self.logins_revoked_wall_ms,
         };

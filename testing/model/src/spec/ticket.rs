@@ -9,10 +9,11 @@ use std::sync::Arc;
 
 use kindred_core::code::MatchNumber;
 use kindred_core::id::{PublicKey, TicketId};
-use kindred_core::linking::terms::StepUp;
-use kindred_core::model::{Approval, Method, Rejection, Scan, Ticket, TicketOutcome, TicketReplies, TicketState as S};
+use kindred_core::model::{
+    Approval, Method, Rejection, Scan, StepUp, Ticket, TicketOutcome, TicketReplies, TicketState as S,
+};
+use kindred_core::outcome::{Outcome, Reply};
 use kindred_core::state_machine::command::{Command, Principal};
-use kindred_core::state_machine::outcome::{Outcome, Reply};
 
 use super::lifetime::{require_lifetime, shorter};
 use super::time::{DAY_MS, Retention};

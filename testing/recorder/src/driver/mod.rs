@@ -243,10 +243,6 @@ impl Driver {
         Device::with_key_type(if is_p256 { KeyType::P256 } else { KeyType::Ed25519 }, &seed, self.cluster)
     }
 
-    pub fn p256_device(&self) -> Device {
-        Device::with_key_type(KeyType::P256, &self.env.random(), self.cluster)
-    }
-
     /// The client of the node that the selector chooses for `node`.
     pub fn client(&self, node: usize) -> &Client {
         &self.nodes[self.index(node)]

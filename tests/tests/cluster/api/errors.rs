@@ -6,10 +6,10 @@ use std::path::Path;
 use futures::StreamExt as _;
 use http::uri::PathAndQuery;
 use kindred_client::{Approve, Client, Device, LinkedDevice};
-use kindred_core::crypto::request_hash;
 use kindred_core::id::{AccountId, RequestId, SessionId, TicketId};
 use kindred_core::limits::ENVELOPE_BYTES_MAX;
 use kindred_core::model::Requester;
+use kindred_core::request_hash;
 use kindred_tests::users::{PendingTicket, device_info};
 use kindred_tests::{Cluster, REGIONS, TestUsers, WAIT_TIMEOUT, eventually, run_test};
 use kindred_wire::convert::{self, raw};
@@ -123,7 +123,7 @@ fn every_invalid_field_has_a_limit_or_valid_values() {
             continue;
         }
         let text = std::fs::read_to_string(&path).unwrap();
-        let returns_names = path.ends_with("account/bundle.rs") || path.ends_with("model/session.rs");
+        let returns_names = path.ends_with("migration/bundle.rs") || path.ends_with("model/session.rs");
         let found = names.captures_iter(&text).chain(returned.captures_iter(&text).filter(|_| returns_names));
         fields.extend(found.map(|found| found[1].to_owned()));
     }

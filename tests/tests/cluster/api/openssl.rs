@@ -7,11 +7,9 @@ use std::process::Command;
 use bytes::Bytes;
 use kindred_client::Qr;
 use kindred_core::crypto::canonical::{DeviceProof, approval_bytes, proof_bytes, sha256};
-use kindred_core::crypto::request_hash::{
-    self, METHOD_APPROVE, METHOD_OPEN, METHOD_REGISTER, METHOD_RENEW, METHOD_SCAN,
-};
 use kindred_core::id::{AccountId, ClusterId, Digest, KeyType, PublicKey, RequestId, SessionId, Signature};
 use kindred_core::model::{Approval, ApprovalKind, Device, Requester};
+use kindred_core::request_hash::{self, METHOD_APPROVE, METHOD_OPEN, METHOD_REGISTER, METHOD_RENEW, METHOD_SCAN};
 use kindred_tests::run_test;
 use kindred_wire::convert::{self, raw};
 use kindred_wire::pb::account::v1::{RegisterRequest, account_client::AccountClient};

@@ -118,13 +118,17 @@ pub async fn start(fixtures: &Fixtures) -> DevCluster {
     start_with(fixtures, &[]).await
 }
 
-pub async fn start_with(fixtures: &Fixtures, flags: &[&str]) -> DevCluster {
-    // Nodes first try the addresses in their stored registry. Hold those, so that no other test's listener gets them.
+/// Nodes first try the addresses in their stored registry. Holds those, so that no other test's listener gets them.
+pub async fn hold_stored_addresses(fixtures: &Fixtures) {
     for listen in StoredLayout::read(&fixtures.path("cluster")).unwrap().unwrap().addresses {
         if let Ok(listener) = TcpListener::bind(listen.node).await {
             tokio::spawn(async move { while listener.accept().await.is_ok() {} });
         }
     }
+}
+
+pub async fn start_with(fixtures: &Fixtures, flags: &[&str]) -> DevCluster {
+    hold_stored_addresses(fixtures).await;
     let data = fixtures.path("cluster");
     DevCluster::start(&[&["--port", "0", "--data", data.to_str().unwrap()], flags].concat()).await.unwrap()
 }

@@ -18,14 +18,15 @@ use kindred_store::engine::{Column, Durability, Engine as _, Read};
 use kindred_store::keys::{self, MetaKey};
 use kindred_store::simulated::SimEngine;
 use kindred_store::state::{StateView, writes};
+use kindred_tests::cluster::make_certificates;
 use kindred_tests::dev::DevCluster;
 use kindred_tests::http::metric;
-use kindred_tests::{REGIONS, run_long_test};
+use kindred_tests::{REGIONS, kindred, run_long_test};
 use openraft::EntryPayload;
 
 use super::RELEASES;
-use super::fixtures::{Fixtures, start};
-use crate::support::wait_for;
+use super::fixtures::{Fixtures, hold_stored_addresses, start};
+use crate::support::{json_output, wait_for};
 
 const METADATA_SHARD: ShardId = ShardId(1);
 /// The shard whose leader `scripts/fixtures/unequal-logs` kills under load.
@@ -154,6 +155,44 @@ async fn assert_unequal_logs_converge(release: &str) {
         assert_has_acknowledged_writes(&fixtures, &dev);
         assert_checksums_are_equal(&dev).await;
         dev.stop().await.unwrap();
+    })
+    .await;
+}
+
+/// Damages the cluster of each release with `change`, and starts what is left.
+async fn assert_acknowledged_writes_survive(change: fn(&Fixtures)) {
+    run_long_test(6, async {
+        for release in RELEASES {
+            let fixtures = Fixtures::copy(&format!("{release}/unequal-logs"));
+            hold_stored_addresses(&fixtures).await;
+            change(&fixtures);
+            let dev = start(&fixtures).await;
+            assert_has_acknowledged_writes(&fixtures, &dev);
+            dev.stop().await.unwrap();
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn unequal_logs_survive_the_loss_of_the_leaders_disk() {
+    let wipe = |fixtures: &Fixtures| std::fs::remove_dir_all(fixtures.path("cluster/amsterdam-0/data")).unwrap();
+    assert_acknowledged_writes_survive(wipe).await;
+}
+
+/// The survivor is the node that is far behind, so the recovery applies the entries of the others.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn unequal_logs_are_recovered() {
+    assert_acknowledged_writes_survive(|fixtures| {
+        make_certificates(&fixtures.path("cluster/tls")).unwrap();
+        let recover = |flags: &[&str]| {
+            let mut command = kindred().unwrap();
+            command.current_dir(&fixtures.dir).args(["recover", "--config", "cluster/chennai-0/kindred.toml"]);
+            command.args(["--also", "cluster/amsterdam-0/data", "--also", "cluster/boston-0/data"]);
+            command.args(["--output", "json"]).args(flags).output().unwrap()
+        };
+        let plan: serde_json::Value = serde_json::from_slice(&recover(&[]).stdout).unwrap();
+        json_output(&recover(&["--accept-loss", plan["cluster"].as_str().unwrap()]));
     })
     .await;
 }

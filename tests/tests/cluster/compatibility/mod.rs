@@ -3,6 +3,7 @@
 mod export;
 pub mod fixtures;
 mod logs;
+mod migration;
 mod partial_placement;
 mod restore;
 mod version_1;
@@ -62,6 +63,10 @@ fn released_configuration_files_are_valid() {
 
 fn assert_configuration_is_valid(fixtures: &Fixtures) {
     make_certificates(&fixtures.path("cluster/tls")).unwrap();
+    // The changelog has operators remove this section.
+    let every_key = fixtures.text("every-key.toml");
+    let sections = every_key.split("\n\n").filter(|section| !section.starts_with("[upgrade]"));
+    std::fs::write(fixtures.path("every-key.toml"), sections.collect::<Vec<_>>().join("\n\n")).unwrap();
     let written_by_dev = REGIONS.map(|region| format!("cluster/{region}-0/kindred.toml"));
     for file in written_by_dev.iter().map(String::as_str).chain(["every-key.toml"]) {
         let output =

@@ -1,5 +1,6 @@
 //! Restores a backup of the fixtures' cluster.
 
+use kindred_core::cluster::version::ClusterVersion;
 use kindred_tests::cluster::make_certificates;
 use kindred_tests::dev::DevCluster;
 use kindred_tests::{REGIONS, kindred};
@@ -29,7 +30,7 @@ pub async fn start_restored(fixtures: &Fixtures, location: &str, cluster_version
     restore(fixtures, location, cluster_version);
     let dev = start(fixtures).await;
     let status = fixtures.json(&dev, "ctl upgrade status");
-    assert_eq!(status["cluster_version"], cluster_version, "a rollback is still possible");
+    assert_eq!(status["cluster_version"], ClusterVersion::PREVIOUS.0, "the last release can still take over");
     fixtures.assert_accounts(&dev, "locked");
     for device in ["alice-tablet", "user5"] {
         fixtures.json(&dev, &format!("token --keys devices/{device}.json"));

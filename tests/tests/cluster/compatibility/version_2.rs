@@ -3,7 +3,6 @@
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_tests::dev::DevCluster;
 use kindred_tests::run_long_test;
-use serde_json::json;
 
 use super::assert_content;
 use super::fixtures::{Fixtures, assert_contains, start};
@@ -19,26 +18,23 @@ pub fn assert_added_content(fixtures: &Fixtures, dev: &DevCluster) {
     assert_contains(&fixtures.json(dev, "ctl rollout status"), &fixtures.answers("rollout")[0], &["progress"]);
 }
 
-/// Commands that need cluster version 3.
+/// Commands that the release lacked.
 const LATER_COMMANDS: [&str; 3] =
     ["ctl webhook list", "phone --keys devices/user1.json sign-out", "ctl account user2 sign-out-primary"];
 
-/// The cluster says that it is not finalized, refuses what is new, and writes backups that the release can restore.
+/// The cluster says that it is not finalized, and writes backups that the last release can restore.
 fn assert_upgrade_is_pending(fixtures: &Fixtures, dev: &DevCluster) {
     let status = fixtures.json(dev, "ctl upgrade status");
     assert!(
-        status["cluster_version"] == 2
+        status["cluster_version"] == 4
             && status["finalized"] == false
             && status["target_version"] == ClusterVersion::LATEST.0,
         "{status}"
     );
     let notices = fixtures.json(dev, "ctl status --wait")["notices"].take();
     assert!(notices.as_array().unwrap().iter().any(|notice| notice["kind"] == "upgrade_pending"), "{notices}");
-    for command in LATER_COMMANDS {
-        fixtures.assert_refused(dev, command, "only after an operator runs `kindred ctl upgrade finalize`");
-    }
     fixtures.json(dev, "ctl backup save later --backup-key backup.key");
-    assert_eq!(fixtures.json(dev, "ctl backup verify later --backup-key backup.key")["cluster_version"], 2);
+    assert_eq!(fixtures.json(dev, "ctl backup verify later --backup-key backup.key")["cluster_version"], 4);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -52,15 +48,11 @@ async fn released_data_directories_open_and_finalize() {
         fixtures.json(&dev, "ctl rollout rollback");
         assert_upgrade_is_pending(&fixtures, &dev);
 
-        let status = fixtures.finalize(&dev).await;
-        assert!(
-            status["cluster_version"] == ClusterVersion::LATEST.0 && status["disabled_features"] == json!([]),
-            "{status}"
-        );
         for command in LATER_COMMANDS {
             fixtures.json(&dev, command);
         }
         assert_eq!(fixtures.json(&dev, "phone --keys devices/user1.json recover user1")["status"], "recovered");
+        assert_eq!(fixtures.finalize(&dev).await["cluster_version"], ClusterVersion::LATEST.0);
         dev.stop().await.unwrap();
     })
     .await;

@@ -65,7 +65,7 @@ async fn released_data_directories_open() {
         let dev = start_with(&fixtures, &["--webhook", &format!("{}/live", receiver.url)]).await;
         assert_content(&fixtures, &dev);
         version_2::assert_added_content(&fixtures, &dev);
-        assert_eq!(fixtures.json(&dev, "ctl upgrade status")["cluster_version"], 3);
+        assert_eq!(fixtures.json(&dev, "ctl upgrade status")["cluster_version"], 4);
         read_events(&dev, json!({ "since_ms": 0 }), &fixtures.answers("events")).await;
         assert_consumers_resume(&fixtures, &dev, &receiver).await;
 
@@ -73,7 +73,6 @@ async fn released_data_directories_open() {
         assert_eq!(fixtures.json(&dev, "phone --keys grace.json recover grace")["status"], "recovered");
         assert_eq!(receiver.wait(1, |event| event["data"]["account"] == "grace").await[0]["data"]["sequence"], 3);
 
-        fixtures.assert_refused(&dev, "ctl setting set tokens.renewal_interval 1h", "kindred ctl upgrade finalize");
         fixtures.json(&dev, "ctl upgrade finalize");
         assert_keeps_renewal_interval(&fixtures, &dev);
         assert_eq!(fixtures.json(&dev, "ctl webhook refused dev"), json!({ "events": [] }));

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use kindred_core::id::ShardId;
-use kindred_core::state_machine::state::Key;
+use kindred_core::state::Key;
 use kindred_rocks::RocksEngine;
 use kindred_store::engine::{Column, Durability, Engine as _, Read as _, Write};
 use kindred_store::keys;

@@ -15,7 +15,7 @@ use kindred_core::cluster::shard_map::{ShardMap, Stage};
 use kindred_core::cluster::slots::Slots;
 use kindred_core::disaster_recovery::incarnation;
 use kindred_core::id::{AccountId, RegionIndex, SessionId, ShardId};
-use kindred_core::state_machine::state::{Key, Record, View as _};
+use kindred_core::state::{Key, Record, View as _};
 use kindred_node::vault::KekVault;
 use kindred_replica::disaster_recovery::{self, RecoveryReport};
 use kindred_replica::restore::{self, Replay, RestoreTarget};

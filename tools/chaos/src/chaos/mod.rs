@@ -79,9 +79,7 @@ enum Mode {
     /// Exit codes: 0 passed; 1 a guarantee was violated or clients waited too long; 2 invalid arguments, or network
     /// namespaces are unavailable.
     Regions(regions::Args),
-    /// Upgrade a cluster of an earlier release node by node under load, roll it back, upgrade it again and finalize.
-    ///
-    /// The earlier release's CLI is one of the clients.
+    /// Upgrade a cluster of the last release node by node under load, roll it back, upgrade it again and finalize.
     Upgrade(upgrade::Args),
     /// Grow a cluster from three nodes to nine and back under load, while every node validates sessions.
     ///

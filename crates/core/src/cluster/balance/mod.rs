@@ -15,6 +15,7 @@ use crate::cluster::membership::{Member, ShardStatus, VOTER_LAG_MAX};
 use crate::cluster::registry::{NodeState, Registry};
 use crate::cluster::shard_map::ShardMap;
 use crate::id::{RegionIndex, ShardId};
+use crate::legacy;
 use crate::limits::{MOVES_MAX, VOTERS_DEFAULT};
 use crate::mutant;
 
@@ -47,8 +48,8 @@ pub fn is_needed(registry: &Registry, map: &ShardMap) -> bool {
         shards > 1 && registry.nodes.values().filter(|record| record.node.site.region.0 == region).count() > 1
     };
     registry.is_partial()
-        || (registry.allows_assignments()
-            && !registry.settings.is_upgraded()
+        || (legacy::allows_assignments(registry.cluster_version.0)
+            && !legacy::is_upgraded(&registry.settings.0)
             && registry.nodes.len() >= usize::from(VOTERS_DEFAULT)
             && (0..).zip(map.regions.iter().map(|region| region.shards.len())).any(shares_leaders))
 }

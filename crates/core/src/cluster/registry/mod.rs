@@ -24,6 +24,7 @@ use crate::cluster::trust::{Trust, TrustStep};
 use crate::cluster::version::ClusterVersion;
 use crate::disaster_recovery::incarnation;
 use crate::id::{RegionIndex, ShardId};
+use crate::legacy;
 use crate::limits::{
     ADDRESS_BYTES_MAX, FORMER_MAX, NODE_NAME_BYTES_MAX, NODES_MAX, PLACED_MAX, POLICIES_MAX, SETTING_BYTES_MAX,
     VOTERS_DEFAULT, VOTERS_MAX,
@@ -116,7 +117,6 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// One voter needs [`ClusterVersion::SINGLE_VOTER`].
     pub const VOTER_COUNTS: [u8; 3] = [1, VOTERS_DEFAULT, VOTERS_MAX];
 }
 
@@ -213,15 +213,13 @@ pub struct Registry {
     /// Voters chosen by an operator, by shard.
     pub placed: BTreeMap<ShardId, Vec<String>>,
     pub cluster_version: ClusterVersion,
-    /// The settings that every node must have. Empty before [`ClusterVersion::RECORDED_SETTINGS`].
+    /// The settings that every node must have. Empty until the first Finalize step.
     pub settings: Settings,
-    /// Empty before [`ClusterVersion::LINKING_POLICY`].
     pub linking: Linking,
-    /// The nodes that should store each shard. Empty before [`ClusterVersion::PARTIAL_PLACEMENT`].
+    /// The nodes that should store each shard.
     pub assignments: BTreeMap<ShardId, Assignment>,
     /// The replica policies that differ from the default, by region.
     pub replica_policies: BTreeMap<RegionIndex, ReplicaPolicy>,
-    /// Empty before [`ClusterVersion::TRUST`].
     pub trust: Trust,
     /// `None` before [`ClusterVersion::ARCHIVE`], and until a backup has been saved.
     pub archive: Option<Archive>,
@@ -294,7 +292,7 @@ impl Registry {
     pub fn record_size_before_recovery(&mut self) {
         let was_single = self.settings.0.remove(settings::RESTORED_SINGLE_NODE).is_some();
         let is_single = self.nodes.len() <= 1 && (was_single || incarnation::of(self.version) == 0);
-        if is_single && self.cluster_version >= ClusterVersion::SINGLE_VOTER {
+        if is_single {
             self.settings.0.insert(settings::RESTORED_SINGLE_NODE.to_owned(), true.to_string());
         }
     }
@@ -349,12 +347,12 @@ impl Registry {
     }
 
     fn set_setting(&mut self, key: &str, value: &str, wall_ms: u64) -> Result<(), Rejection> {
-        if key == settings::RENEWAL_INTERVAL && self.cluster_version >= ClusterVersion::RENEWAL_INTERVAL {
+        if key == settings::RENEWAL_INTERVAL && legacy::has_operator_settings(self.cluster_version.0) {
             let interval = RenewalInterval::parse(value).ok_or(Rejection::InvalidRequest("value"))?;
             interval.record(&mut self.settings, wall_ms);
             return Ok(());
         }
-        if key == settings::UNSCANNED_TICKETS && self.cluster_version >= ClusterVersion::HELD_TICKETS {
+        if key == settings::UNSCANNED_TICKETS && legacy::has_operator_settings(self.cluster_version.0) {
             if ![settings::IN_MEMORY, settings::IN_LOG].contains(&value) {
                 return Err(Rejection::InvalidRequest("value"));
             }

@@ -143,23 +143,6 @@ fn policies_and_placements_are_bounded() {
     assert_eq!([0, 1].map(|more| with_nodes(6).after(&place(1, 1..=VOTERS_MAX + more)).is_ok()), [true, false]);
 }
 
-#[test]
-fn disaster_recovery_keeps_survivor_and_decommissioned_nodes() {
-    let steps = [
-        place(1, 1..=2),
-        place(2, 2..=3),
-        set_state("n4", DesiredState::Decommission),
-        RegistryStep::FinishDecommission { name: "n4".into(), id: 4 },
-    ];
-    let before = steps.iter().fold(with_nodes(4), |all, step| all.after(step).unwrap());
-    let after = crate::disaster_recovery::incarnation::registry(before, "n1");
-    assert_eq!(
-        ["n1", "n2", "n4"].map(|name| after.state(name)),
-        [Some(NodeState::Active), None, Some(NodeState::Gone)]
-    );
-    assert_eq!(after.placed, [(ShardId(1), vec!["n1".to_owned()])].into());
-}
-
 fn finalize(version: u32, issuer: &str) -> RegistryStep {
     let settings = Settings::default().with(settings::REGIONS, "eu").with(settings::ISSUER, issuer);
     RegistryStep::Finalize { version: ClusterVersion(version), settings }

@@ -4,9 +4,9 @@ use super::{StepResult, Tx};
 use crate::id::{AccountId, ClaimId, RegionIndex};
 use crate::model::{Account, DirectoryEntry, DirectoryState, Rejection, Role, Session};
 use crate::mutant;
+use crate::outcome::Outcome;
+use crate::state::{Key, ReadError, Record, record};
 use crate::state_machine::command::{Invocation, Principal};
-use crate::state_machine::outcome::Outcome;
-use crate::state_machine::state::{Key, ReadError, Record, record};
 
 impl Tx<'_> {
     /// Leaves the primary and the waiting period alone, because whoever has changed a password may not be the owner.
@@ -63,7 +63,7 @@ impl Tx<'_> {
     pub(super) fn keep_login_revocation(&mut self, account: &Account, is_by_operator: bool) {
         mutant! { if crate::mutants::deletion_forgets_revocation() { return } }
         let wall_ms = if is_by_operator { self.wall_ms } else { account.logins_revoked_wall_ms };
-        if self.is_version_4 && wall_ms > 0 {
+        if self.has_revocation_rules && wall_ms > 0 {
             self.put(Key::LoginsRevoked(account.id.clone()), Record::LoginsRevoked(wall_ms));
         }
     }

@@ -8,14 +8,14 @@ use crate::account::permissions::{self, Action, Permission};
 use crate::account::{event_log, join, set_digest};
 use crate::crypto::canonical::sha256;
 use crate::id::{AccountId, PublicKey, RequestId, SessionId};
+use crate::invariants;
 use crate::limits;
 use crate::model::{Account, Actor, EndReason, Rejection, Role, Session, SetChange, SharedSession, Tombstone};
 use crate::mutant;
+use crate::outcome::{Aggregate, Outcome};
+use crate::state::{Key, ReadError, Record, Timer, key_hash, record};
 use crate::state_machine::command::{Invocation, Principal};
 use crate::state_machine::events;
-use crate::state_machine::invariants;
-use crate::state_machine::outcome::{Aggregate, Outcome};
-use crate::state_machine::state::{Key, ReadError, Record, Timer, key_hash, record};
 
 impl Tx<'_> {
     /// A copy of the account to change. Its sessions stay shared.
@@ -69,7 +69,7 @@ impl Tx<'_> {
                 ended => Ok(ended),
             };
         };
-        let action = Action::of(&invocation.command);
+        let action = invocation.command.properties().action;
         let target = &account.sessions[position];
         let reason = match permissions::authorize(&account, action, actor.as_deref(), Some(target), self.now()) {
             Ok(Permission::Ends(reason)) => reason,
@@ -157,7 +157,7 @@ impl Tx<'_> {
         if found == Some(None) {
             return Ok(Err(Rejection::SessionUnknown));
         }
-        let action = Action::of(&invocation.command);
+        let action = invocation.command.properties().action;
         let permission = permissions::authorize(&account, action, actor.as_deref(), found.flatten(), self.now());
         Ok(permission.map(|_| (account, actor)))
     }
@@ -269,7 +269,7 @@ impl Tx<'_> {
         ended: Vec<Tombstone>,
         command: RequestId,
     ) -> Arc<Account> {
-        let removal = ended.iter().find(|it| self.is_version_5 && it.removes_login_holder()).cloned();
+        let removal = ended.iter().find(|it| self.has_removal_rules && it.removes_login_holder()).cloned();
         let (account, change) = self.checked_change(before, account, added, ended, command);
         if let Some(change) = change {
             let ended = &change.ended[..];
@@ -315,12 +315,12 @@ impl Tx<'_> {
         account.set_version += 1;
         mutant!(crate::mutants::replacing_bumps_twice(&mut account, &added, &ended));
         account.set_digest = set_digest::next(&before.set_digest, account.set_version, &added, &ended);
-        if self.is_version_4
+        if self.has_revocation_rules
             && let Some(wall_ms) = join::latest_sign_out(&ended)
         {
             account.signed_out_wall_ms = wall_ms;
         }
-        if self.is_version_5 && ended.iter().any(|it| it.revokes_logins(before)) {
+        if self.has_removal_rules && ended.iter().any(|it| it.revokes_logins(before)) {
             account.logins_revoked_wall_ms = self.wall_ms;
         }
         account.never_had_primary &= added.iter().all(|session| session.role != Role::Primary);

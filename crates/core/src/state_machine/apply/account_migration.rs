@@ -7,21 +7,20 @@ use std::sync::Arc;
 use super::account::actor_of;
 use super::{StepResult, Tx};
 use crate::id::{AccountId, RegionIndex, ShardId};
+use crate::invariants;
 use crate::limits::{
     ACCOUNT_PAYLOAD_KEPT_MS, FORMER_STATUS_INDEXES_MAX, MOVE_TAKEOVER_MS, OUTCOME_TTL_MS, RESULT_TTL_MS, TOKEN_TTL_MS,
     TOMBSTONE_TTL_MS,
 };
 use crate::migration::account::{MoveStep, redirect_for_absent};
-use crate::migration::history::HistoryPiece;
 use crate::model::{
     Account, Actor, CompletedMove, FormerStatusIndex, ForwardingRecord, MigrationState, OutboundMove, Redirect,
     Rejection, Tombstone, is_blocked,
 };
 use crate::mutant;
+use crate::outcome::{Aggregate, Effect, IdempotencyRecord, Outcome};
+use crate::state::{AccountPayload, HistoryPiece, Key, ReadError, Record, Timer, record};
 use crate::state_machine::command::Invocation;
-use crate::state_machine::invariants;
-use crate::state_machine::outcome::{Aggregate, Effect, IdempotencyRecord, Outcome};
-use crate::state_machine::state::{AccountPayload, Key, ReadError, Record, Timer, record};
 
 impl Tx<'_> {
     /// The redirect for an account that has left, is staged here, or is read-only for a migration.
@@ -63,7 +62,7 @@ impl Tx<'_> {
         if self.is_in_repair_window() {
             return Ok(Err(Rejection::InvalidRequest("recovery")));
         }
-        if !self.is_version_5 && !AccountPayload::fits(self.view, id)? {
+        if !self.has_removal_rules && !AccountPayload::fits(self.view, id)? {
             return Ok(Err(Rejection::InvalidRequest("size")));
         }
         let operator = match actor_of(&invocation.principal) {

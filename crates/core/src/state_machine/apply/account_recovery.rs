@@ -4,15 +4,17 @@ use std::sync::Arc;
 
 use super::account::actor_of;
 use super::{Origin, StepResult, Tx};
-use crate::account::account_recovery::{AccountRecovery, AccountRecoveryStatus, AccountRecoveryStep};
+use crate::account::account_recovery::{AccountRecoveryStatus, AccountRecoveryStep};
 use crate::account::event_log::EventKind;
 use crate::account::permissions::{self, Action, Permission};
 use crate::crypto::canonical::sha256;
 use crate::id::{AccountId, AccountRecoveryId, PublicKey, SessionId};
 use crate::limits::{ACCOUNT_RECOVERY_READY_MS, ACCOUNT_RECOVERY_WAIT_MS_MAX, ACCOUNT_RECOVERY_WAIT_MS_MIN};
-use crate::model::{Account, Actor, AuditEvent, AuditKind, Device, Rejection, Role, Session, oversized_field};
+use crate::model::{
+    Account, AccountRecovery, Actor, AuditEvent, AuditKind, Device, Rejection, Role, Session, oversized_field,
+};
+use crate::outcome::{Outcome, Reply};
 use crate::state_machine::command::{Invocation, Principal};
-use crate::state_machine::outcome::{Outcome, Reply};
 
 /// Stands for the owner in the audit trail, who has no session when a recovery starts.
 const OWNER_ACTOR: &str = "account recovery";
@@ -84,16 +86,16 @@ impl Tx<'_> {
         if let Some(same) = before.sessions.iter().find(|session| session.device_key == *device_key) {
             return Err(Rejection::DeviceKeyAlreadyLinked { session: same.id });
         }
-        let skips_wait = before.skips_recovery_wait(self.is_version_5 && is_undated);
+        let skips_wait = before.skips_recovery_wait(self.has_removal_rules && is_undated);
         // A different choice waits in full, because devices that did not object were shown the earlier one. A dated
         // login replaces the waiting recovery of an undated one.
         if let Some(running) = before.pending_account_recovery(self.now())
             && (running.device_key, running.end_companions) == (*device_key, end_companions)
-            && !(self.is_version_5 && skips_wait && self.now() < running.ready_at_ms)
+            && !(self.has_removal_rules && skips_wait && self.now() < running.ready_at_ms)
         {
             return Ok(outcome(Some(running)));
         }
-        if self.is_version_5 && before.has_signed_out_login(login_age_ms, self.wall_ms) {
+        if self.has_removal_rules && before.has_signed_out_login(login_age_ms, self.wall_ms) {
             return Err(Rejection::InvalidRequest("login"));
         }
         let mut id = [0; AccountRecoveryId::LEN];
@@ -212,7 +214,7 @@ impl Tx<'_> {
         id: &AccountRecoveryId,
     ) -> StepResult {
         let approved_by = match self.authorize(invocation, &before.id, None)? {
-            Ok((_, actor)) => actor.filter(|_| self.is_version_5).map(|primary| primary.id),
+            Ok((_, actor)) => actor.filter(|_| self.has_removal_rules).map(|primary| primary.id),
             Err(rejection) => return Ok(Err(rejection)),
         };
         Ok(Ok(match before.pending_account_recovery(self.now()).filter(|recovery| recovery.id == *id) {

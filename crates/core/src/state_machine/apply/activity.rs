@@ -9,9 +9,9 @@ use crate::id::{AccountId, SessionId};
 use crate::limits::{LABEL_BYTES_MAX, SEEN_GRAIN_MS, SEEN_MAX, SWEEP_MAX};
 use crate::model::{Activity, AuditKind, Connection, Rejection};
 use crate::mutant;
+use crate::outcome::{Outcome, SweepResult};
+use crate::state::ReadError;
 use crate::state_machine::command::{Invocation, Principal};
-use crate::state_machine::outcome::{Outcome, SweepResult};
-use crate::state_machine::state::ReadError;
 
 impl Tx<'_> {
     /// Records each session's activity, at most once a day. Any Touch keeps the idle clock running.

@@ -19,9 +19,9 @@ use crate::id::{AccountId, TicketId};
 use crate::limits::{CODES_KEPT_MS, CODES_OVER_MAX, UNSCANNED_TICKET_KEPT_MS};
 use crate::model::{Method, Rejection, Requester, Scan, Ticket, TicketState};
 use crate::mutant;
+use crate::outcome::{Aggregate, Effect, Outcome};
+use crate::state::{Key, ReadError, Record, Timer, record};
 use crate::state_machine::command::{Invocation, Principal};
-use crate::state_machine::outcome::{Aggregate, Effect, Outcome};
-use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
 
 impl Tx<'_> {
     /// Applies an attempt to type a ticket's code. Trusts the leader's `is_correct`, which needs the ticket key.

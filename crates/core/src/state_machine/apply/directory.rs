@@ -5,8 +5,8 @@ use crate::account::reregistration::first_epoch;
 use crate::id::{AccountId, ClaimId, RegionIndex};
 use crate::model::{DirectoryEntry, DirectoryState, Rejection};
 use crate::mutant;
-use crate::state_machine::outcome::Outcome;
-use crate::state_machine::state::{Key, ReadError, Record, record};
+use crate::outcome::Outcome;
+use crate::state::{Key, ReadError, Record, record};
 
 impl Tx<'_> {
     pub(crate) fn directory_entry(&self, account: &AccountId) -> Result<Option<DirectoryEntry>, ReadError> {
@@ -62,7 +62,7 @@ impl Tx<'_> {
     /// that it cannot displace an account. The entry learns the imported account's generation from its home region.
     fn is_claim_of(&self, entry: &DirectoryEntry, claim: &ClaimId) -> bool {
         let is_later = claim.deleted_version() > entry.claim.deleted_version();
-        entry.claim == *claim || (self.is_version_5 && is_later && entry.state != DirectoryState::Deleted)
+        entry.claim == *claim || (self.has_removal_rules && is_later && entry.state != DirectoryState::Deleted)
     }
 
     /// Changes the account's home region in its directory entry, which commits a migration (I16).

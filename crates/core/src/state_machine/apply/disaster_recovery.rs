@@ -1,15 +1,16 @@
 //! Applies repairs after a lossy disaster recovery. See [`crate::disaster_recovery::repair`].
 
 use super::{StepResult, Tx};
-use crate::account::access::TokenFloor;
 use crate::disaster_recovery::incarnation::{self, of};
 use crate::disaster_recovery::repair::{LostSession, Repair};
 use crate::id::{AccountId, SessionId};
 use crate::limits::{LABEL_BYTES_MAX, QUARANTINE_MS, REMINDERS_MAX, REVOCATION_TTL_MS};
-use crate::model::{Account, Actor, AuditEvent, AuditKind, Device, EndReason, Rejection, Role, Session, Stub};
+use crate::model::{
+    Account, Actor, AuditEvent, AuditKind, Device, EndReason, Rejection, Role, Session, Stub, TokenFloor,
+};
+use crate::outcome::{Outcome, Reply};
+use crate::state::{Key, ReadError, Record, Timer, record, recovered};
 use crate::state_machine::command::{Command, Invocation, Principal};
-use crate::state_machine::outcome::{Outcome, Reply};
-use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
 
 impl Tx<'_> {
     pub(super) fn repair(&mut self, invocation: &Invocation, step: &Repair) -> StepResult {
@@ -44,13 +45,15 @@ impl Tx<'_> {
     }
 
     pub(super) fn is_in_repair_window(&self) -> bool {
-        incarnation::is_in_repair_window(&self.shard)
+        recovered::is_in_repair_window(&self.shard)
     }
 
     /// Records an operator's sign-out of a session that the account does not know. It is not published as revoked,
     /// because nothing shows that it is this account's. The token floor denies its token.
     pub(super) fn sign_out_lost(&mut self, invocation: &Invocation, session: &SessionId) -> StepResult {
-        if !(self.is_version_4 && self.is_in_repair_window() && matches!(invocation.principal, Principal::Operator(_)))
+        if !(self.has_revocation_rules
+            && self.is_in_repair_window()
+            && matches!(invocation.principal, Principal::Operator(_)))
         {
             return Ok(Err(Rejection::SessionUnknown));
         }
@@ -71,7 +74,7 @@ impl Tx<'_> {
             _ => matches!(reply, Ok(EndedOthers { .. } | Replaced { .. } | Deleted { .. } | Registered { .. })),
         };
         match invocation.command.home_account() {
-            Some(account) if self.is_version_4 && ends_access => self.require_renewal(account),
+            Some(account) if self.has_revocation_rules && ends_access => self.require_renewal(account),
             _ => Ok(()),
         }
     }
@@ -199,7 +202,7 @@ impl Tx<'_> {
         };
         session.device_key = lost.device_key;
         // Several rotations may have been lost, and verifiers have the floor of the last.
-        session.key_generation = if self.is_version_5 { lost.key_generation } else { session.key_generation + 1 };
+        session.key_generation = if self.has_removal_rules { lost.key_generation } else { session.key_generation + 1 };
         session.record_version += 1;
         let session = session.to_session();
         let rotated =

@@ -4,14 +4,14 @@ use super::Tx;
 use crate::id::{AccountId, SessionId};
 use crate::limits::{TICK_ERASES_MAX, TOMBSTONE_TTL_MS};
 use crate::model::Tombstone;
-use crate::state_machine::state::{Key, ReadError, Record};
+use crate::state::{Key, ReadError, Record};
 
 impl Tx<'_> {
     /// Replaces the session's tombstone, if it still exists, with a stub.
     pub(super) fn age_tombstone(&mut self, account: &AccountId, session: &SessionId) -> Result<bool, ReadError> {
         // The tombstone of an account that has migrated back may be due later, with a timer of its own.
         if let Some(tombstone) = self.tombstone(account, session)?
-            && (!self.is_version_5 || tombstone.at_ms.saturating_add(TOMBSTONE_TTL_MS) <= self.now())
+            && (!self.has_removal_rules || tombstone.at_ms.saturating_add(TOMBSTONE_TTL_MS) <= self.now())
         {
             self.reduce_to_stub(account, &tombstone);
         }

@@ -8,8 +8,8 @@ use crate::disaster_recovery::incarnation;
 use crate::id::AccountId;
 use crate::limits::{EVENT_BATCH_MAX, WEBHOOKS_KEPT};
 use crate::model::{Account, Rejection};
-use crate::state_machine::outcome::{Aggregate, Outcome};
-use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
+use crate::outcome::{Aggregate, Outcome};
+use crate::state::{Key, ReadError, Record, Timer, record};
 
 impl Tx<'_> {
     pub(super) fn records_events(&self) -> bool {
@@ -32,7 +32,7 @@ impl Tx<'_> {
     /// For the events of a deletion, whose account [`Self::number_events`] will not find.
     pub(super) fn set_generation_of_events(&mut self, account: &Account) {
         for event in self.account_events.iter_mut().rev().take_while(|event| event.sequence == 0) {
-            event.generation = self.is_version_4.then(|| account.generation());
+            event.generation = self.has_revocation_rules.then(|| account.generation());
         }
     }
 
@@ -40,7 +40,7 @@ impl Tx<'_> {
     pub(super) fn number_events(&mut self, first: usize) -> Result<(), ReadError> {
         for at in first..self.account_events.len() {
             let id = self.account_events[at].account.clone();
-            if self.is_version_4
+            if self.has_revocation_rules
                 && let Some(account) = self.shared_account(&id)?
             {
                 self.account_events[at].generation = Some(account.generation());

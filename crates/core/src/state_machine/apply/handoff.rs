@@ -4,13 +4,14 @@ use super::{StepResult, Tx};
 use crate::account::event_log::EventKind;
 use crate::handoff::{Handoff, HandoffStep, Report, SESSION_ENDED, Side, State};
 use crate::id::{AccountId, SessionId};
+use crate::invariants;
 use crate::limits::{HANDOFF_REPORTS_MAX, TICK_INTERVAL_MS};
 use crate::model::{Account, Redirect, Rejection, Session};
 use crate::mutant;
+use crate::outcome::{Aggregate, Outcome};
+use crate::state::{Key, ReadError, Record, Timer, record};
 use crate::state_machine::command::{Invocation, Principal};
-use crate::state_machine::outcome::{Aggregate, Outcome};
-use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
-use crate::state_machine::{events, invariants};
+use crate::state_machine::events;
 
 impl Tx<'_> {
     pub(super) fn handoff_step(

@@ -3,9 +3,8 @@
 use super::{StepResult, Tx};
 use crate::id::{AccountId, Digest};
 use crate::limits::ACCOUNT_PAYLOAD_KEPT_MS;
-use crate::migration::history::{HistoryPiece, PieceSet};
-use crate::state_machine::outcome::Outcome;
-use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
+use crate::outcome::Outcome;
+use crate::state::{HistoryPiece, Key, PieceSet, ReadError, Record, Timer, record};
 
 impl Tx<'_> {
     pub(super) fn stage_piece(&mut self, piece: &HistoryPiece) -> StepResult {

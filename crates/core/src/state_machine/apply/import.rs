@@ -2,16 +2,16 @@
 //! never overwritten.
 
 use super::{StepResult, Tx};
-use crate::account::bundle::Bundle;
 use crate::account::join::latest_sign_out;
 use crate::disaster_recovery::incarnation::initial;
 use crate::id::ClaimId;
+use crate::invariants;
 use crate::limits::{INCARNATION_NUMBERS, OUTCOME_TTL_MS, TOMBSTONE_TTL_MS};
+use crate::migration::bundle::Bundle;
 use crate::model::{Account, Activity, AuditEvent, AuditKind, Rejection, Stub, TicketOutcome};
+use crate::outcome::{Aggregate, Effect, Outcome};
+use crate::state::{Key, Record, Timer};
 use crate::state_machine::command::{Command, Invocation, Principal};
-use crate::state_machine::invariants;
-use crate::state_machine::outcome::{Aggregate, Effect, Outcome};
-use crate::state_machine::state::{Key, Record, Timer};
 
 impl Tx<'_> {
     /// Imports an account from a bundle. A retry is recognized by its claim and changes nothing.
@@ -29,7 +29,7 @@ impl Tx<'_> {
             return Ok(Err(Rejection::InvalidRequest(field)));
         }
         let id = &bundle.account.id;
-        let has_later_generation = self.is_version_5 && bundle.kept_generation() > claim.deleted_version();
+        let has_later_generation = self.has_removal_rules && bundle.kept_generation() > claim.deleted_version();
         if let Some(found) = self.account(id)? {
             let same = if has_later_generation {
                 // Every account of that generation has the same claim.
@@ -81,8 +81,8 @@ impl Tx<'_> {
             version: record_version,
             ..self.audit_event(&account, invocation, AuditKind::Imported, 0, None)
         };
-        let exported = |wall_ms: u64| if self.is_version_5 { wall_ms } else { 0 };
-        let signed_out_wall_ms = latest_sign_out(&tombstones).filter(|_| self.is_version_4).unwrap_or(0);
+        let exported = |wall_ms: u64| if self.has_removal_rules { wall_ms } else { 0 };
+        let signed_out_wall_ms = latest_sign_out(&tombstones).filter(|_| self.has_revocation_rules).unwrap_or(0);
         let account = Account {
             audit_trail: vec![imported],
             account_recovery: None,

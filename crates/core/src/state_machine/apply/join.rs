@@ -8,9 +8,9 @@ use crate::account::permissions::{self, Action};
 use crate::limits::QUARANTINE_MS;
 use crate::model::{Account, Rejection, Role, Session, Tombstone, oversized_field};
 use crate::mutant;
+use crate::outcome::{Outcome, Reply};
+use crate::state::ReadError;
 use crate::state_machine::command::{Invocation, Principal};
-use crate::state_machine::outcome::{Outcome, Reply};
-use crate::state_machine::state::ReadError;
 
 impl Tx<'_> {
     pub(super) fn join(&mut self, invocation: &Invocation, join: &Join) -> StepResult {

@@ -5,7 +5,7 @@ use crate::id::{AccountId, RequestId, SessionId};
 use crate::limits::TICK_INTERVAL_MS;
 use crate::model::{Account, Actor, EndReason, Session, SetChange};
 use crate::mutant;
-use crate::state_machine::state::{Key, ReadError, Record, Timer};
+use crate::state::{Key, ReadError, Record, Timer};
 
 impl Tx<'_> {
     pub(super) fn update_expiry_timers(&mut self, account: &AccountId, change: &SetChange) {
@@ -34,7 +34,7 @@ impl Tx<'_> {
 
     /// A session with a lifetime has a timer on each clock.
     fn expiry_timers<'s>(&self, account: &AccountId, sessions: impl IntoIterator<Item = &'s Session>) -> Vec<Key> {
-        let has_wall_timers = self.is_version_5;
+        let has_wall_timers = self.has_removal_rules;
         mutant!(let has_wall_timers = has_wall_timers && !crate::mutants::outage_extends_lifetime());
         let timers = sessions.into_iter().filter(|session| session.expires_at_ms > 0).flat_map(|session| {
             let due = [Some(session.expires_at_ms), session.expires_wall_ms().filter(|_| has_wall_timers)];

@@ -13,9 +13,9 @@ use crate::model::{
     TicketOutcome,
 };
 use crate::mutant;
+use crate::outcome::{Effect, Outcome};
+use crate::state::{Key, ReadError, Record, Timer, record};
 use crate::state_machine::command::{Command, Decision, Invocation};
-use crate::state_machine::outcome::{Effect, Outcome};
-use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
 
 /// The fields of [`Command::Link`], borrowed from that command or from a ticket.
 struct Link<'a> {
@@ -118,7 +118,7 @@ impl Tx<'_> {
         }
         // The limit covers every account that is small enough to change its region. A larger one may have grown since,
         // or moved with its slot, so the key's latest session is checked too.
-        let limit = if self.is_version_4 { limits::LOST_LINK_TOMBSTONES_MAX } else { usize::MAX };
+        let limit = if self.has_revocation_rules { limits::LOST_LINK_TOMBSTONES_MAX } else { usize::MAX };
         let mut stored = self.view.tombstones(id, limit)?;
         if stored.len() == limit
             && let Some(key) = device_key
@@ -162,7 +162,7 @@ impl Tx<'_> {
 
     fn try_link(&mut self, link: &Link<'_>, before: &Account) -> Result<Receipt, Rejection> {
         let Link { origin, ticket, device_key, device, approval, companions_max, session_lifetime_ms, .. } = *link;
-        let victim = check_link(before, link, self.now(), self.is_version_5)?;
+        let victim = check_link(before, link, self.now(), self.has_removal_rules)?;
         mutant!(let victim = victim.or(crate::mutants::policy_limit_evicts(before, companions_max)));
         check_policy_limit(before, victim.map(|(victim, _)| victim), companions_max)?;
         let mut account = before.clone();
@@ -209,7 +209,7 @@ fn check_link(
     account: &Account,
     link: &Link<'_>,
     now_ms: u64,
-    is_version_5: bool,
+    has_removal_rules: bool,
 ) -> Result<Option<(SessionId, EndReason)>, Rejection> {
     let Link { ticket, device_key, approval, approver_key, .. } = *link;
     let is_current = approval.auth_epoch == account.auth_epoch;
@@ -228,7 +228,7 @@ fn check_link(
         return Err(Rejection::ApprovalInvalid);
     }
     // In earlier entries a quarantine does not bind an approver, as if it were over.
-    let quarantine_ms = if is_version_5 { now_ms } else { u64::MAX };
+    let quarantine_ms = if has_removal_rules { now_ms } else { u64::MAX };
     permissions::authorize(account, Action::Link, Some(approver), None, quarantine_ms)?;
     let victim = match approval.kind {
         ApprovalKind::Link => None,

@@ -2,20 +2,19 @@
 
 use super::account::actor_of;
 use super::{Origin, StepResult, Tx};
-use crate::account::access::TokenFloor;
 use crate::account::event_log::EventKind;
 use crate::account::name;
-use crate::account::permissions::{self, Action, Permission};
+use crate::account::permissions::{self, Permission};
 use crate::id::{AccountId, PublicKey, SessionId};
 use crate::limits;
 use crate::model::{
-    Account, Actor, AuditEvent, AuditKind, Deletion, Rejection, Role, Session, SharedSession, Stub, Tombstone,
-    oversized_field,
+    Account, Actor, AuditEvent, AuditKind, Deletion, Rejection, Role, Session, SharedSession, Stub, TokenFloor,
+    Tombstone, oversized_field,
 };
 use crate::mutant;
+use crate::outcome::{Aggregate, Effect, Outcome};
+use crate::state::{Key, Record, Timer, key_hash};
 use crate::state_machine::command::{Command, Invocation};
-use crate::state_machine::outcome::{Aggregate, Effect, Outcome};
-use crate::state_machine::state::{Key, Record, Timer, key_hash};
 
 impl Tx<'_> {
     /// Sets the account's companion limit. Lowering it ends no session.
@@ -66,7 +65,7 @@ impl Tx<'_> {
                 let event = if locked { EventKind::AccountLocked } else { EventKind::AccountUnlocked };
                 self.record_event(id, 0, event(actor_of(&invocation.principal)));
             }
-            let has_floor = self.is_version_4 && locked;
+            let has_floor = self.has_revocation_rules && locked;
             mutant!(let has_floor = has_floor && !crate::mutants::lock_not_published());
             if has_floor {
                 self.token_floors.push(TokenFloor::new(id.clone(), auth_epoch, true));
@@ -204,7 +203,7 @@ impl Tx<'_> {
             Err(rejection) => return Ok(Err(rejection)),
         };
         let session = self.new_session(&mut account, invocation, Role::Primary, *device_key);
-        let linked_by = actor.filter(|_| self.is_version_5).map(|primary| primary.id);
+        let linked_by = actor.filter(|_| self.has_removal_rules).map(|primary| primary.id);
         let session = Session { device: device.clone(), linked_by, ..session };
         account.sessions.push(session.clone().into());
         let new = session.id;
@@ -249,7 +248,7 @@ impl Tx<'_> {
         account.sessions.retain(|s| !should_end(&s.as_ref()));
         let mut account = self.commit_set(&before, account, Vec::new(), tombstones.clone(), invocation.request);
         // An operator who waives the wait vouches for the next login, even an undated one. Earlier ones stay void.
-        if self.is_version_5 && actor.is_none() && !keeps_wait {
+        if self.has_removal_rules && actor.is_none() && !keeps_wait {
             let trusted =
                 Account { logins_revoked_wall_ms: 0, signed_out_wall_ms: self.wall_ms, ..Account::clone(&account) };
             account = self.put_account(trusted);
@@ -306,7 +305,7 @@ impl Tx<'_> {
         actor: Option<&Session>,
         should_end: impl Fn(&&Session) -> bool,
     ) -> Result<Vec<Tombstone>, Rejection> {
-        let action = Action::of(&invocation.command);
+        let action = invocation.command.properties().action;
         let tombstone_for =
             |session: &Session| match permissions::authorize(before, action, actor, Some(session), self.now())? {
                 Permission::Ends(reason) => {

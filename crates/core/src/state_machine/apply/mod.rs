@@ -32,26 +32,42 @@ pub(crate) use ticket::rejection_for;
 
 use std::collections::BTreeMap;
 
-use crate::account::access::{KeyFloor, TokenFloor};
 use crate::account::event_log::AccountEvent;
 use crate::account::permissions::Action;
 use crate::crypto::canonical::sha256;
 use crate::id::{AccountId, Digest, RegionIndex, RequestId, SessionId};
 use crate::limits;
-use crate::model::{Rejection, Stub, SuspensionNotice, Ticket, TicketState};
+use crate::model::{KeyFloor, Rejection, Stub, SuspensionNotice, Ticket, TicketState, TokenFloor};
 use crate::mutant;
+use crate::outcome::{Aggregate, Effect, OutboxItem, Outcome, Reply};
+use crate::state::{self, Change, Key, ReadError, Record, Shard, Timer, View, record};
 use crate::state_machine::command::{Command, Entry, Invocation, Principal};
 use crate::state_machine::events::Event;
-use crate::state_machine::outcome::{Aggregate, Effect, OutboxItem, Outcome, Reply};
-use crate::state_machine::state::{self, ApplyResult, Key, ReadError, Record, Shard, Timer, View, record};
 
 /// Result of one command: a reply, unless the state could not be read.
 type StepResult = Result<Reply, ReadError>;
 
+/// Result of applying one entry.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ApplyResult {
+    /// Writes in key order, one per key. Must be committed atomically with the applied index.
+    pub changes: Vec<Change>,
+    /// One reply per command, in order, with the log index that produced it (an earlier one for a retry).
+    pub replies: Vec<(Reply, u64)>,
+    /// The accounts, tickets and feeds whose watchers must be notified.
+    pub touched: Vec<Aggregate>,
+    /// Shard time after the entry.
+    pub time_ms: u64,
+    /// True if the outbox gained items.
+    pub effects: bool,
+    /// What the entry did, for pairing health.
+    pub events: Vec<Event>,
+}
+
 /// Applies one entry. `region` is the shard's home region (any value for a directory shard).
 ///
 /// # Panics
-/// If the entry would violate an invariant ([`crate::state_machine::invariants`]). The replica must stop rather than
+/// If the entry would violate an invariant ([`crate::invariants`]). The replica must stop rather than
 /// continue with a corrupt session set.
 pub fn apply(view: &dyn View, entry: &Entry, log_index: u64, region: RegionIndex) -> Result<ApplyResult, ReadError> {
     let shard = Shard::of(view)?;
@@ -84,8 +100,8 @@ pub fn apply(view: &dyn View, entry: &Entry, log_index: u64, region: RegionIndex
         assigns_status_indexes: entry.assigns_status_indexes,
         is_compact: entry.is_compact,
         event_retention_ms: entry.event_retention_ms,
-        is_version_4: entry.is_version_4,
-        is_version_5: entry.is_version_5,
+        has_revocation_rules: entry.has_revocation_rules,
+        has_removal_rules: entry.has_removal_rules,
         has_lock_events: entry.has_lock_events,
     };
     let mut replies = Vec::with_capacity(entry.commands.len());
@@ -136,7 +152,7 @@ pub fn link_command(ticket: &Ticket) -> Option<Invocation> {
 
 /// Whether a step for the metadata shard comes from the cluster if it is bookkeeping, and from an operator otherwise.
 fn has_allowed_sender(invocation: &Invocation) -> bool {
-    if Action::of(&invocation.command) == Action::Bookkeeping {
+    if invocation.command.properties().action == Action::Bookkeeping {
         invocation.principal == Principal::Cluster
     } else {
         matches!(invocation.principal, Principal::Operator(_))
@@ -174,8 +190,8 @@ pub(crate) struct Tx<'a> {
     assigns_status_indexes: bool,
     is_compact: bool,
     event_retention_ms: u64,
-    is_version_4: bool,
-    is_version_5: bool,
+    has_revocation_rules: bool,
+    has_removal_rules: bool,
     has_lock_events: bool,
 }
 

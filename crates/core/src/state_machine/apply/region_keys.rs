@@ -4,9 +4,9 @@ use super::{StepResult, Tx, has_allowed_sender};
 use crate::crypto::region_keys::KeyStep;
 use crate::limits::SEALED_KEY_BYTES_MAX;
 use crate::model::Rejection;
+use crate::outcome::Outcome;
+use crate::state::{Key, Record, record};
 use crate::state_machine::command::Invocation;
-use crate::state_machine::outcome::Outcome;
-use crate::state_machine::state::{Key, Record, record};
 
 impl Tx<'_> {
     pub(super) fn update_region_keys(&mut self, invocation: &Invocation, step: &KeyStep) -> StepResult {

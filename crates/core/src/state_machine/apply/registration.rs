@@ -8,9 +8,9 @@ use crate::id::{AccountId, ClaimId};
 use crate::limits::{self, INCARNATION_NUMBERS};
 use crate::model::{Account, Deletion, Rejection, Role, Session, oversized_field};
 use crate::mutant;
+use crate::outcome::{Effect, Outcome};
+use crate::state::{Key, ReadError, Record, record};
 use crate::state_machine::command::{Command, Invocation, Principal};
-use crate::state_machine::outcome::{Effect, Outcome};
-use crate::state_machine::state::{Key, ReadError, Record, record};
 
 impl Tx<'_> {
     pub(super) fn register(&mut self, invocation: &Invocation) -> StepResult {

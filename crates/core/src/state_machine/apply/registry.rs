@@ -4,9 +4,9 @@ use super::{StepResult, Tx, has_allowed_sender};
 use crate::cluster::registry::RegistryStep;
 use crate::linking::StepContext;
 use crate::model::Rejection;
+use crate::outcome::Outcome;
+use crate::state::{Key, Record, record};
 use crate::state_machine::command::{Invocation, Principal};
-use crate::state_machine::outcome::Outcome;
-use crate::state_machine::state::{Key, Record, record};
 
 impl Tx<'_> {
     pub(super) fn registry(&mut self, invocation: &Invocation, step: &RegistryStep) -> StepResult {

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use super::Tx;
 use crate::crypto::canonical::Canonical;
-use crate::crypto::request_hash;
 use crate::id::{Digest, KeyType, PublicKey, ShardId};
 use crate::limits::{RESULT_TTL_MS, TICKET_REPLIES_MAX};
 use crate::model::{InlineReply, Method, Rejection, Ticket, TicketReplies, TicketState};
 use crate::mutant;
+use crate::outcome::{Aggregate, IdempotencyRecord, Outcome, Reply};
+use crate::request_hash;
+use crate::state::{Key, ReadError, Record, Timer, record};
 use crate::state_machine::command::{Command, Invocation};
-use crate::state_machine::outcome::{Aggregate, IdempotencyRecord, Outcome, Reply};
-use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
 
 /// The reply to a retry, with the log position of the first attempt.
 pub(crate) struct StoredReply {
@@ -58,7 +58,7 @@ impl Tx<'_> {
         let mut reply = match reply {
             Err(Rejection::AccountElsewhere(_)) => return Ok(reply),
             // A device keeps its request id when its user logs in again.
-            Err(Rejection::InvalidRequest("login")) if self.is_version_4 => return Ok(reply),
+            Err(Rejection::InvalidRequest("login")) if self.has_revocation_rules => return Ok(reply),
             Ok(Outcome::Ticket(ticket)) if ticket.replies.as_ref().is_some_and(has_room) => {
                 let inline = InlineReply { request, command_hash: first_half(&command_hash), log_index, shard: None };
                 return Ok(Ok(Outcome::Ticket(self.update_replies(ticket, |replies| replies.inline.push(inline)))));

@@ -2,12 +2,11 @@
 //! one, so that subscribers can detect gaps.
 
 use super::Tx;
-use crate::account::access::KeyFloor;
 use crate::limits::REVOCATION_TTL_MS;
-use crate::model::{Account, RevocationBatch, Session, Stub, Tombstone};
+use crate::model::{Account, KeyFloor, RevocationBatch, Session, Stub, Tombstone};
 use crate::mutant;
-use crate::state_machine::outcome::Aggregate;
-use crate::state_machine::state::{Key, Record, Timer};
+use crate::outcome::Aggregate;
+use crate::state::{Key, Record, Timer};
 
 impl Tx<'_> {
     /// Queues ended sessions for the revocation feed, here and in former home regions, and for
@@ -23,7 +22,7 @@ impl Tx<'_> {
     /// Tells verifiers to refuse the tokens of the session's earlier keys.
     pub(super) fn revoke_earlier_keys(&mut self, session: &Session) {
         mutant! { if crate::mutants::rotation_not_published() { return } }
-        if self.is_version_5 {
+        if self.has_removal_rules {
             self.key_floors.push(KeyFloor { session: session.id, key_generation: session.key_generation });
         }
     }

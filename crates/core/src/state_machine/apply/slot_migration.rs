@@ -11,8 +11,8 @@ use crate::limits::{MOVE_TAKEOVER_MS, SLOT_BATCH_RECORDS_MAX};
 use crate::migration::slots::{SlotBatch, SlotMigrationStep};
 use crate::migration::time_rebase::TimeRebase;
 use crate::model::Rejection;
-use crate::state_machine::outcome::{Aggregate, Effect, Outcome};
-use crate::state_machine::state::{Key, ReadError, Record, SlotOwnership, Timer, record};
+use crate::outcome::{Aggregate, Effect, Outcome};
+use crate::state::{Key, ReadError, Record, SlotOwnership, Timer, record};
 
 impl Tx<'_> {
     pub(super) fn transfer(&mut self, step: &SlotMigrationStep) -> StepResult {

@@ -1,5 +1,5 @@
 //! Stores unlinks for accounts whose home region is unreachable. This shard does not have the account: the frontend
-//! authorizes the request ([`crate::account::permissions::suspend_command`]), and the home region decides it.
+//! authorizes the request ([`crate::state_machine::command::suspend_command`]), and the home region decides it.
 
 use super::{StepResult, Tx};
 use crate::account::suspension::{SignedUnlink, Suspension};
@@ -8,9 +8,9 @@ use crate::limits::{
     SUSPENSION_LINGERS_MS, SUSPENSION_MS_MAX, SUSPENSION_NOTICE_INTERVAL_MS, SUSPENSION_NOTICE_TTL_MS, SUSPENSIONS_MAX,
 };
 use crate::model::{Rejection, SuspensionNotice};
+use crate::outcome::Outcome;
+use crate::state::{Key, ReadError, Record, Timer, record};
 use crate::state_machine::command::{Invocation, Principal};
-use crate::state_machine::outcome::Outcome;
-use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
 
 impl Tx<'_> {
     /// Suspends a session and stores the primary's unlink. A repeat returns the original start time.

@@ -7,13 +7,14 @@ use crate::account::lifetime;
 use crate::code::{CodeLookup, MatchNumber};
 use crate::crypto::canonical::sha256;
 use crate::id::{RequestId, SessionId, TicketId};
+use crate::invariants;
 use crate::limits;
 use crate::model::{Account, Method, Rejection, Role, Scan, Ticket, TicketOutcome, TicketState, oversized_field};
 use crate::mutant;
+use crate::outcome::{Aggregate, Effect, Outcome};
+use crate::state::{Key, ReadError, Record, Timer, record};
 use crate::state_machine::command::{Command, Invocation, Principal};
-use crate::state_machine::outcome::{Aggregate, Effect, Outcome};
-use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
-use crate::state_machine::{events, invariants};
+use crate::state_machine::events;
 
 impl Tx<'_> {
     /// A copy of the ticket to change.

@@ -1,16 +1,14 @@
 //! Account recovery: a primary is replaced without its key or an operator only after the full waiting period with no
 //! objection (I27).
 
-use kindred_core::account::account_recovery::{AccountRecovery, AccountRecoveryStatus, AccountRecoveryStep};
-use kindred_core::account::bundle::Bundle;
-use kindred_core::cluster::version::ClusterVersion;
+use kindred_core::account::account_recovery::{AccountRecoveryStatus, AccountRecoveryStep};
 use kindred_core::crypto::canonical::Canonical;
-use kindred_core::disaster_recovery::incarnation;
 use kindred_core::id::AccountRecoveryId;
 use kindred_core::limits::*;
 use kindred_core::migration::account::MoveStep;
-use kindred_core::model::{Actor, AuditKind, Role};
-use kindred_core::state_machine::state::AccountPayload;
+use kindred_core::migration::bundle::Bundle;
+use kindred_core::model::{AccountRecovery, Actor, AuditKind, Role};
+use kindred_core::state::{AccountPayload, recovered};
 
 use crate::support::*;
 
@@ -332,7 +330,7 @@ fn migration_keeps_the_remaining_time() {
 #[test]
 fn neither_an_import_nor_a_disaster_recovery_keeps_it() {
     let (f, recovery) = Fixture::started();
-    assert_eq!(incarnation::account(f.account(), false).account_recovery, None);
+    assert_eq!(recovered::account(f.account(), false).account_recovery, None);
     let Answer::Export(page) = f.shard.query(&Query::Export(None)) else { panic!() };
     let mut bundle: Bundle = page.bundles[0].clone();
     assert_eq!(bundle.account.account_recovery.replace(Box::new(recovery)), None);
@@ -343,7 +341,7 @@ fn neither_an_import_nor_a_disaster_recovery_keeps_it() {
 }
 
 #[test]
-fn steps_sign_the_documented_arguments_and_need_the_cluster_version() {
+fn steps_sign_the_documented_arguments() {
     let id = account(1);
     let recovery = AccountRecoveryId([5; 16]);
     let head = || Canonical::new("kindred/arguments/v1").bytes(id.as_bytes());
@@ -357,7 +355,6 @@ fn steps_sign_the_documented_arguments_and_need_the_cluster_version() {
     ] {
         let (method, hash) = step.signed_request(&id);
         assert!(hash == arguments.digest() && documented.contains(method), "{method}");
-        assert!(Command::AccountRecovery { account: id.clone(), step }.required_version() > ClusterVersion::INITIAL);
     }
 }
 
@@ -420,12 +417,8 @@ fn approval_does_not_cover_another_choice_of_the_same_device() {
 }
 
 #[test]
-fn start_without_a_period_is_ready_at_once_and_needs_cluster_version_3() {
+fn start_without_a_period_is_ready_at_once() {
     let mut f = Fixture::new();
-    let version = |wait_ms| {
-        Command::AccountRecovery { account: account(1), step: start_step(NEW, false, wait_ms) }.required_version()
-    };
-    assert_eq!([0, WAIT_MS].map(version), [ClusterVersion(3), ClusterVersion(2)]);
     f.step(Principal::Key(key(NEW)), start_step(NEW, false, 0)).unwrap();
     assert_eq!(f.shard.live(&f.id), [f.primary.id, f.laptop.id]);
     assert!(matches!(f.complete(NEW), Ok(Outcome::Replaced { tombstones, .. }) if tombstones.len() == 1));
@@ -518,7 +511,7 @@ fn primary_that_ended_in_another_way_is_replaced_only_after_the_wait() {
 fn neither_an_import_nor_a_disaster_recovery_waives_the_wait() {
     let mut f = Fixture::new();
     f.sign_out_primary();
-    assert!(!incarnation::account(f.account(), false).awaits_primary);
+    assert!(!recovered::account(f.account(), false).awaits_primary);
     let Answer::Export(mut page) = f.shard.query(&Query::Export(None)) else { panic!() };
     f.shard = Shard::default();
     let bundle = Box::new(page.bundles.remove(0));

@@ -3,7 +3,7 @@
 use crate::support::*;
 use kindred_core::limits::{COMPANION_IDLE_MS, IDLE_WARNINGS_MS, SEEN_GRAIN_MS, SILENCE_MS};
 use kindred_core::model::Actor;
-use kindred_core::state_machine::outcome::SweepResult;
+use kindred_core::outcome::SweepResult;
 
 const DAY_MS: u64 = 24 * HOUR_MS;
 

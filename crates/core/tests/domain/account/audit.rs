@@ -1,10 +1,9 @@
 //! The audit trail records each non-membership change with its actor and command.
 
 use crate::support::*;
+use kindred_core::invariants::check_records;
 use kindred_core::limits::RECORD_CHANGES_KEPT;
-use kindred_core::model::Actor;
-use kindred_core::model::AuditKind;
-use kindred_core::state_machine::invariants::check_records;
+use kindred_core::model::{Actor, AuditKind};
 
 #[test]
 fn changes_are_audited_but_repeats_and_links_are_not() {

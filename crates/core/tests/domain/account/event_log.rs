@@ -10,6 +10,7 @@ use kindred_core::handoff::{HandoffStep, Manifest};
 use kindred_core::id::AccountRecoveryId;
 use kindred_core::limits::{EVENT_BATCH_MAX, INCARNATION_NUMBERS, WEBHOOKS_KEPT};
 use kindred_core::model::Actor;
+use kindred_core::state::recovered;
 
 use crate::support::*;
 
@@ -230,8 +231,8 @@ fn numbers_jump_past_those_that_a_disaster_recovery_lost() {
     let Fixture { mut shard, id, .. } = Fixture::new();
     shard.skip_checks();
     shard.index = incarnation::with_incarnation(shard.index, 1);
-    let recovered = incarnation::account(shard.account(&id), false);
-    shard.memory.records.insert(Key::Shard, Record::Shard(incarnation::shard(shard.clock())));
+    let recovered = recovered::account(shard.account(&id), false);
+    shard.memory.records.insert(Key::Shard, Record::Shard(recovered::shard(shard.clock())));
     shard.memory.records.insert(Key::Account(id.clone()), Record::Account(recovered.into()));
     let session = unknown_session(2);
     let platform = "web".to_owned();

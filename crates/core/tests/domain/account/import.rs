@@ -1,14 +1,12 @@
 //! Export and import preserve an account's invariants and never overwrite an existing account.
 
 use crate::support::*;
-use kindred_core::account::bundle::Bundle;
 use kindred_core::id::Digest;
 use kindred_core::limits;
-use kindred_core::model::AuditKind;
-use kindred_core::model::{Actor, Role};
-use kindred_core::state_machine::outcome::Effect;
-use kindred_core::state_machine::query::SessionStatus;
-use kindred_core::state_machine::query::answer;
+use kindred_core::migration::bundle::Bundle;
+use kindred_core::model::{Actor, AuditKind, Role};
+use kindred_core::outcome::Effect;
+use kindred_core::state_machine::query::{SessionStatus, answer};
 use proptest::prelude::*;
 
 fn export_all(shard: &Shard) -> Vec<Bundle> {
@@ -558,7 +556,7 @@ fn import_keeps_the_name_the_remaining_lifetime_and_the_latest_sign_out() {
     source.sleep(2 * HOUR_MS);
     let mut bundle = export(&source, &id);
     let mut target = Shard::default();
-    target.is_version_4 = true;
+    target.has_revocation_rules = true;
     run_install(&mut target, &bundle).unwrap();
     let imported = target.account(&id);
     assert_eq!((imported.name.as_str(), imported.signed_out_wall_ms), ("Ann", signed_out.wall_ms));

@@ -3,8 +3,8 @@
 use kindred_core::account::access::Login;
 use kindred_core::account::account_recovery::AccountRecoveryStep;
 use kindred_core::account::event_log::EventKind;
-use kindred_core::disaster_recovery::incarnation;
 use kindred_core::model::Role;
+use kindred_core::state::recovered;
 
 use crate::support::*;
 
@@ -96,7 +96,7 @@ fn user_without_a_phone_joins_after_a_restore() {
     let id = account(2);
     shard.joined(&id, 2, 0);
     shard.skip_checks();
-    let restored = incarnation::account(shard.account(&id), false);
+    let restored = recovered::account(shard.account(&id), false);
     shard.memory.records.insert(Key::Account(id.clone()), Record::Account(restored.into()));
     shard.join(Join { needs_approval: true, ..join_request(&id, 3) }).unwrap();
     assert_eq!(shard.live(&id).len(), 2);

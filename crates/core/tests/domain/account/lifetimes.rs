@@ -1,10 +1,10 @@
 //! A session ends at its lifetime (I51), and so does what it has approved (I52).
 
 use kindred_core::account::activity::{IdleAction, due_action};
-use kindred_core::crypto::request_hash::of_command;
 use kindred_core::limits::{SESSION_LIFETIME_MS_MAX, TICK_EXPIRIES_MAX};
 use kindred_core::model::Actor;
 use kindred_core::state_machine::apply::link_command;
+use kindred_core::state_machine::signed_request::of_command;
 
 use crate::support::*;
 

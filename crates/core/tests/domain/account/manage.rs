@@ -3,8 +3,8 @@
 use crate::support::*;
 use kindred_core::limits::{CHANGES_KEPT, TICK_ERASES_MAX, TOMBSTONE_TTL_MS};
 use kindred_core::model::{DirectoryState, Role};
+use kindred_core::outcome::Effect;
 use kindred_core::state_machine::apply::link_command;
-use kindred_core::state_machine::outcome::Effect;
 use kindred_core::state_machine::query::SessionStatus;
 
 struct Fixture {

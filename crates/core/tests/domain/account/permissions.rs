@@ -249,7 +249,7 @@ fn multi_target_actions_follow_the_table() {
 fn links_follow_the_table() {
     for (action, target, locked, actor_kind) in combinations(&[Action::Link, Action::LinkReplacing]) {
         let mut fixture = Fixture::new();
-        fixture.shard.is_version_5 = true;
+        fixture.shard.has_removal_rules = true;
         let Some(approver) = fixture.session(actor_kind, target) else { continue };
         let kind = match (action, fixture.target(target)) {
             (Action::Link, None) => ApprovalKind::Link,

@@ -1,7 +1,7 @@
 //! The rules of cluster version 5 for devices that have lost their access.
 
-use kindred_core::account::access::KeyFloor;
 use kindred_core::account::account_recovery::AccountRecoveryStep;
+use kindred_core::model::KeyFloor;
 
 use crate::support::*;
 

@@ -3,7 +3,6 @@
 use kindred_core::account::account_recovery::AccountRecoveryStep;
 use kindred_core::account::reregistration::first_epoch;
 use kindred_core::account::set_digest;
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::code::CodeLookup;
 use kindred_core::disaster_recovery::incarnation;
 use kindred_core::limits::{COMPANION_LIMIT_DEFAULT, INCARNATION_NUMBERS, TICK_ERASES_MAX};
@@ -39,8 +38,6 @@ fn only_the_claim_that_names_the_deletion_registers_and_only_once() {
     assert_eq!(try_register(&mut shard, next, 3), Err(Rejection::AccountExists));
     shard.delete(&id);
     assert_eq!(try_register(&mut shard, next, 3), Err(Rejection::AccountExists), "a delayed Register");
-    let version = |claim| register_under(&id, claim, key(1)).required_version();
-    assert_eq!([claim(1), next].map(version), [ClusterVersion(1), ClusterVersion(3)]);
 }
 
 #[test]

@@ -3,8 +3,8 @@
 use crate::support::*;
 use kindred_core::limits;
 use kindred_core::model::{Actor, Role};
+use kindred_core::outcome::{Aggregate, Effect};
 use kindred_core::state_machine::command::Decision;
-use kindred_core::state_machine::outcome::{Aggregate, Effect};
 
 /// An account with a primary, two companions past their quarantine and two within it.
 struct Fixture {
@@ -582,8 +582,8 @@ fn apply_reports_touched_aggregates_and_effects() {
             is_compact: crate::is_compact(),
             event_retention_ms: 0,
             commands: vec![invocation(request(1), Principal::Cluster, command)],
-            is_version_4: false,
-            is_version_5: false,
+            has_revocation_rules: false,
+            has_removal_rules: false,
             steady_wall_ms: 0,
             has_lock_events: false,
         };

@@ -2,18 +2,17 @@
 
 use crate::support::signing::*;
 use crate::support::*;
-use kindred_core::account::permissions::suspend_command;
 use kindred_core::account::suspension::{SignedUnlink, Suspension};
 use kindred_core::crypto::canonical::{DeviceProof, proof_bytes};
 use kindred_core::crypto::nonce::nonce;
-use kindred_core::crypto::request_hash;
 use kindred_core::limits::{
     SUSPENSION_LINGERS_MS, SUSPENSION_MS_MAX, SUSPENSION_NOTICE_INTERVAL_MS, SUSPENSION_NOTICE_TTL_MS, SUSPENSIONS_MAX,
 };
 use kindred_core::model::SuspensionNotice;
+use kindred_core::outcome::CommitResult;
+use kindred_core::request_hash;
 use kindred_core::state_machine::authenticate::{AuthenticationContext, authenticate};
-use kindred_core::state_machine::command::Submission;
-use kindred_core::state_machine::outcome::CommitResult;
+use kindred_core::state_machine::command::{Submission, suspend_command};
 
 const HOME: ShardId = ShardId(100);
 const REMOTE: ShardId = ShardId(200);

@@ -39,7 +39,7 @@ impl World {
     /// Three founders with every shard. Node `n` is in region `n % regions`.
     fn new(regions: u16, shards_per_region: u32) -> Self {
         let names: Vec<_> = (0..regions).map(|region| format!("r{region}")).collect();
-        let registry = Registry { cluster_version: ClusterVersion::PARTIAL_PLACEMENT, ..Registry::default() };
+        let registry = Registry { cluster_version: ClusterVersion::PREVIOUS, ..Registry::default() };
         let map = ShardMap::initial(&names, shards_per_region);
         let mut world = Self { registry, map, health: NodeHealth::default(), groups: BTreeMap::new(), copies: 0 };
         (0..3).for_each(|number| world.join(number, ""));
@@ -180,12 +180,11 @@ impl World {
 }
 
 #[test]
-fn an_upgraded_cluster_keeps_every_replica_until_placement_is_enabled() {
+fn an_upgraded_cluster_keeps_every_replica_until_it_has_assignments() {
     let mut world = World::new(3, 2);
-    world.registry.settings = world.registry.settings.clone().with(kindred_core::cluster::settings::UPGRADED_FROM, 1);
+    world.registry.settings = world.registry.settings.clone().with(kindred_core::legacy::UPGRADED_FROM, 1);
     (3..6).for_each(|number| world.join(number, ""));
     assert!(!world.registry.is_partial() && !kindred_core::cluster::balance::is_needed(&world.registry, &world.map));
-    assert!(world.registry.clone().with_automatic_placement().is_partial());
 }
 
 #[test]

@@ -2,7 +2,6 @@
 
 use kindred_core::cluster::shard_map::{ReshardError, ShardMap, Stage};
 use kindred_core::cluster::slots::Slots;
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::limits::SHARDS_PER_REGION_MAX;
 use kindred_core::migration::account::MoveStep;
 use kindred_core::migration::slots::{SlotBatch, SlotMigrationStep};
@@ -118,14 +117,12 @@ fn directory_shards_merge_only_with_each_other() {
 }
 
 #[test]
-fn only_a_directory_split_needs_version_2_or_changes_the_metadata_shards_header() {
-    for (from, version) in [(ShardId(100), ClusterVersion::INITIAL), (METADATA, ClusterVersion::PARTITIONED_DIRECTORY)]
-    {
+fn only_a_directory_split_changes_the_metadata_shards_header() {
+    for from in [ShardId(100), METADATA] {
         let mut metadata = Shard::default();
         let split = initial_map().split(from).unwrap();
         for map in [split.clone(), split.with_stage(Stage::Moving)] {
             let step = SlotMigrationStep::Decide(Box::new(map));
-            assert_eq!(Command::Transfer(step.clone()).required_version(), version);
             assert_eq!(run_step(&mut metadata, step), DONE);
         }
         assert_eq!(metadata.clock().ownership.is_some(), from == METADATA);

@@ -8,9 +8,9 @@ use kindred_core::cluster::registry::{DesiredState, Node, Policy, Registry, Regi
 use kindred_core::cluster::settings::{RESTORED_SINGLE_NODE, Settings};
 use kindred_core::cluster::shard_map::{ReshardError, ShardMap};
 use kindred_core::cluster::version::ClusterVersion;
-use kindred_core::disaster_recovery::incarnation;
 use kindred_core::limits::REGIONS_MAX;
 use kindred_core::migration::slots::SlotMigrationStep;
+use kindred_core::state::recovered;
 
 use crate::support::*;
 
@@ -93,7 +93,6 @@ fn metadata_and_new_regions_have_one_voter_only_if_every_region_has() {
         let Some(Record::Registry(after)) = shard.memory.records.get(&Key::Registry) else { panic!("no registry") };
         assert_eq!([None, Some(ADDED)].map(|home| after.policy(home).voters), [expected; 2]);
     }
-    assert_eq!(Command::Registry(set_voters(0, 1)).required_version(), ClusterVersion::SINGLE_VOTER);
 }
 
 #[test]
@@ -125,7 +124,7 @@ fn survivor_of_a_larger_cluster_never_counts_as_a_single_node() {
         let mut registry = registry(nodes, 0);
         for _ in 0..2 {
             registry.record_size_before_recovery();
-            registry = incarnation::registry(registry, "a");
+            registry = recovered::registry(registry, "a");
             assert_eq!(registry.settings.0.contains_key(RESTORED_SINGLE_NODE), nodes.len() == 1);
         }
     }

@@ -3,10 +3,10 @@
 use kindred_core::cluster::registry::Registry;
 use kindred_core::cluster::trust::{CertificateId, Machine, Trust, TrustError, TrustStep};
 use kindred_core::crypto::canonical::sha256;
-use kindred_core::disaster_recovery::incarnation;
 use kindred_core::id::Digest;
 use kindred_core::limits::{MACHINES_MAX, REFUSED_CERTIFICATES_MAX, REMOVED_MACHINES_MAX};
 use kindred_core::linking::StepContext;
+use kindred_core::state::recovered;
 
 fn key(number: usize) -> Digest {
     sha256(&[&number.to_be_bytes()])
@@ -60,7 +60,7 @@ fn a_removed_machine_stays_out_and_its_successor_stays_in() {
     ] {
         assert_eq!(apply(&mut trust, step.clone()), expected, "{step:?}");
     }
-    let recovered = incarnation::registry(Registry { trust, ..Registry::default() }, "b").trust;
+    let recovered = recovered::registry(Registry { trust, ..Registry::default() }, "b").trust;
     assert_eq!(recovered.machines["a"].address, "moved:1");
     assert_eq!(recovered.refused_ids(), [id(1)].into());
 }

@@ -3,7 +3,7 @@
 use kindred_core::account::event_log::EventKind;
 use kindred_core::limits::{HANDOFF_FIRST_HEARTBEAT_MS, HANDOFF_STALL_MS, TICK_INTERVAL_MS};
 use kindred_core::migration::account::MoveStep;
-use kindred_core::state_machine::state::AccountPayload;
+use kindred_core::state::AccountPayload;
 
 use super::*;
 

@@ -1,10 +1,9 @@
 //! The states of a handoff, who may change them, and the removal of its record.
 
-use kindred_core::cluster::version::ClusterVersion;
-use kindred_core::handoff::query::Selector;
 use kindred_core::handoff::{SESSION_ENDED, Stall, State};
+use kindred_core::invariants::check_handoff_isolation;
 use kindred_core::limits::*;
-use kindred_core::state_machine::invariants::check_handoff_isolation;
+use kindred_core::state_machine::query::handoffs::Selector;
 use proptest::prelude::*;
 
 use super::*;
@@ -105,7 +104,6 @@ fn wrong_callers_are_refused() {
     ];
     assert_eq!(forbidden, [const { Err(Rejection::CallerNotAllowed) }; 5]);
     let unknown = Command::Handoff { account, companion: unknown_session(9), step: begin_step(Timeouts::default()) };
-    assert_eq!(unknown.required_version(), ClusterVersion::HANDOFFS);
     assert_eq!(world.shard.submit(world.shard.principal(&world.ann, &phone), unknown), Err(Rejection::SessionUnknown));
     world.shard.by_operator(Command::Lock { account: world.ann.clone(), locked: true }).unwrap();
     assert_eq!((world.begin(&phone), world.handoff()), (Err(Rejection::AccountLocked), before));

@@ -7,7 +7,7 @@ use kindred_core::limits::{HANDOFF_STALL_MS, HANDOFF_TOTAL_MS, TICK_INTERVAL_MS}
 use kindred_core::migration::account::MoveStep;
 use kindred_core::migration::slots::{SlotBatch, SlotMigrationStep};
 use kindred_core::model::Redirect;
-use kindred_core::state_machine::state::AccountPayload;
+use kindred_core::state::AccountPayload;
 
 use super::*;
 

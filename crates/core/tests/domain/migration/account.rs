@@ -8,13 +8,11 @@ use kindred_core::account::suspension::SignedUnlink;
 use kindred_core::id::Digest;
 use kindred_core::limits::{ACCOUNT_PAYLOAD_RECORDS_MAX, MOVE_TAKEOVER_MS};
 use kindred_core::migration::account::{MoveStep, StepTarget, pending_steps, resolve_staged};
-use kindred_core::model::{DirectoryEntry, DirectoryState};
-use kindred_core::model::{ForwardingRecord, Redirect};
+use kindred_core::model::{DirectoryEntry, DirectoryState, ForwardingRecord, Redirect};
+use kindred_core::outcome::{Effect, IdempotencyRecord};
+use kindred_core::state::AccountPayload;
 use kindred_core::state_machine::command::Decision;
-use kindred_core::state_machine::outcome::{Effect, IdempotencyRecord};
-use kindred_core::state_machine::query::answer;
-use kindred_core::state_machine::query::is_aborted;
-use kindred_core::state_machine::state::AccountPayload;
+use kindred_core::state_machine::query::{answer, is_aborted};
 use proptest::prelude::*;
 
 /// Index of the directory shard. Shards 0 to 2 are the regions.
@@ -61,8 +59,8 @@ impl World {
             is_compact: crate::is_compact(),
             event_retention_ms: self.event_retention_ms,
             commands: vec![invocation],
-            is_version_4: false,
-            is_version_5: false,
+            has_revocation_rules: false,
+            has_removal_rules: false,
             steady_wall_ms: 0,
             has_lock_events: false,
         };

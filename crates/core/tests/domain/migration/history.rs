@@ -1,13 +1,13 @@
 //! A history of any length migrates and is imported in pieces, and appears at once (I70).
 
-use kindred_core::account::bundle::Bundle;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::Digest;
 use kindred_core::limits::{
     ACCOUNT_PAYLOAD_KEPT_MS, ACCOUNTS_SCANNED_MAX, ENTRY_BYTES_MAX, HISTORY_PIECE_RECORDS_MAX, TOMBSTONE_TTL_MS,
 };
 use kindred_core::migration::account::{MoveStep, staging_steps};
-use kindred_core::migration::history::{HistoryPiece, PieceSet};
+use kindred_core::migration::bundle::Bundle;
+use kindred_core::state::{HistoryPiece, PieceSet};
 use kindred_core::state_machine::query::SessionStatus;
 
 use crate::support::samples::stub;
@@ -19,8 +19,8 @@ const NO_PIECES: Reply = Err(Rejection::InvalidRequest("pieces"));
 
 fn empty_shard() -> Shard {
     let mut shard = Shard::default();
-    shard.is_version_4 = true;
-    shard.is_version_5 = true;
+    shard.has_revocation_rules = true;
+    shard.has_removal_rules = true;
     shard.skip_checks();
     shard
 }
@@ -219,8 +219,8 @@ fn import_keeps_void_logins_the_latest_sign_out_the_lock_and_the_generation() {
     assert_eq!((bundle.tombstones.len(), bundle.required_version()), (0, ClusterVersion::WHOLE_ACCOUNTS));
 
     let mut target = Shard::default();
-    target.is_version_4 = true;
-    target.is_version_5 = true;
+    target.has_revocation_rules = true;
+    target.has_removal_rules = true;
     target.by_cluster(Command::Claim { account: id.clone(), claim: claim(2), home: REGION }).unwrap();
     let import = |n| invocation(request(n), operator(), install(&bundle));
     for again in [false, true] {

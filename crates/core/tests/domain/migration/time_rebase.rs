@@ -1,16 +1,14 @@
 //! Records that migrate to a shard with a different clock keep their age and remaining retention.
 
 use kindred_core::account::suspension::Suspension;
-use kindred_core::cluster::shard_map::ShardMap;
-use kindred_core::cluster::shard_map::Stage;
+use kindred_core::cluster::shard_map::{ShardMap, Stage};
 use kindred_core::cluster::slots::Slots;
 use kindred_core::code::{AttachedCode, CodeState, Codes};
 use kindred_core::limits::{MOVE_TAKEOVER_MS, OUTCOME_TTL_MS, RESULT_TTL_MS, TOKEN_TTL_MS, TOMBSTONE_TTL_MS};
 use kindred_core::migration::account::MoveStep;
 use kindred_core::migration::slots::{SlotBatch, SlotMigrationStep};
-use kindred_core::model::Deletion;
-use kindred_core::model::OutboundMove;
-use kindred_core::state_machine::outcome::Effect;
+use kindred_core::model::{Deletion, OutboundMove};
+use kindred_core::outcome::Effect;
 
 use crate::support::samples::{Samples, stored_reply};
 use crate::support::*;

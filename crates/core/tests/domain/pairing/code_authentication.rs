@@ -5,12 +5,12 @@ use crate::support::*;
 use kindred_core::code::{Code, MatchNumber};
 use kindred_core::crypto::canonical::{DeviceProof, approval_bytes, proof_bytes};
 use kindred_core::crypto::nonce::{NONCE_LEN, nonce};
-use kindred_core::crypto::request_hash;
 use kindred_core::id::Digest;
 use kindred_core::limits::NONCE_TTL_MS;
+use kindred_core::outcome::CommitResult;
 use kindred_core::state_machine::authenticate::{AuthenticationContext, authenticate};
 use kindred_core::state_machine::command::Submission;
-use kindred_core::state_machine::outcome::CommitResult;
+use kindred_core::state_machine::signed_request;
 
 fn letters(code: &Code) -> Vec<u8> {
     code.letters().to_vec()
@@ -56,7 +56,7 @@ impl Fixture {
     }
 
     fn signed(&self, by: u8, number: u64, of: &AccountId, command: Command, typed: Option<Vec<u8>>) -> Submission {
-        let (method, hash) = request_hash::of_command(&command, typed.as_deref()).unwrap();
+        let (method, hash) = signed_request::of_command(&command, typed.as_deref()).unwrap();
         let account = Some(of.clone());
         let session = Some(self.primary.id);
         let request = request(number);

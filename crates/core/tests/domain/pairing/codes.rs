@@ -7,7 +7,7 @@ use crate::support::*;
 use kindred_core::code::{Code, CodeState, MatchNumber};
 use kindred_core::id::Digest;
 use kindred_core::limits::{CODE_TICKET_TTL_MS, CODE_TRIES_MAX, CODES_KEPT_MS, CODES_OVER_MAX};
-use kindred_core::state_machine::outcome::Effect;
+use kindred_core::outcome::Effect;
 use proptest::prelude::*;
 
 /// The companion's key.
@@ -409,7 +409,7 @@ proptest! {
 
 #[test]
 fn code_and_ref_hashes_differ() {
-    use kindred_core::crypto::request_hash;
+    use kindred_core::request_hash;
     let code = Code::parse("BCDF-GHJK").unwrap();
     assert_ne!(request_hash::scan_code(&code), request_hash::scan(code.letters()));
     let ann = account(1);

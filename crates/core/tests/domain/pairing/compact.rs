@@ -9,13 +9,12 @@ use kindred_core::id::Digest;
 use kindred_core::limits::{
     ACCOUNT_PAYLOAD_BYTES_MAX, LOST_LINK_TOMBSTONES_MAX, QR_TICKET_TTL_MS, RESULT_TTL_MS, TICKET_REPLIES_MAX,
 };
-use kindred_core::linking::terms::{StepUp, TicketTerms};
-use kindred_core::model::{Deletion, RevocationBatch};
+use kindred_core::model::{Deletion, RevocationBatch, StepUp, TicketTerms};
+use kindred_core::outcome::OutboxItem;
+use kindred_core::state::{ReadError, View, recovered};
 use kindred_core::state_machine::authenticate::examine;
 use kindred_core::state_machine::command::{Decision, Submission};
-use kindred_core::state_machine::outcome::OutboxItem;
 use kindred_core::state_machine::query::answer;
-use kindred_core::state_machine::state::{ReadError, View};
 
 use crate::support::signing::context;
 use crate::support::*;
@@ -159,8 +158,8 @@ fn measure(shard: &mut Shard, commands: Vec<Invocation>) -> (Vec<Key>, [Vec<Key>
         is_compact,
         event_retention_ms,
         commands,
-        is_version_4: false,
-        is_version_5: false,
+        has_revocation_rules: false,
+        has_removal_rules: false,
         steady_wall_ms: 0,
         has_lock_events: false,
     };
@@ -331,9 +330,9 @@ fn every_reader_of_the_outcome_finds_it_in_the_ticket() {
 /// different shards by then. Returns the pairing, scanned again under the new `auth_epoch`.
 fn roll_back(shard: &mut Shard, earlier: Ticket) -> Pairing {
     shard.skip_checks();
-    let recovered = incarnation::account(shard.account(&account(1)), false);
+    let recovered = recovered::account(shard.account(&account(1)), false);
     shard.memory.records.extend([
-        (Key::Shard, Record::Shard(incarnation::shard(shard.clock()))),
+        (Key::Shard, Record::Shard(recovered::shard(shard.clock()))),
         (Key::Account(account(1)), Record::Account(recovered.into())),
         (Key::Ticket(earlier.id), Record::Ticket(earlier.into())),
     ]);
@@ -381,7 +380,7 @@ fn large_account_is_not_read_whole_and_still_does_not_link_twice() {
     }
     // A cancellation names no device key, so its reply shows how far the tombstones were read.
     assert_eq!(shard.clone().by_cluster(pairing.cancel()), refused(Rejection::TicketAlreadyUsed));
-    shard.is_version_4 = true;
+    shard.has_revocation_rules = true;
     assert_eq!(shard.clone().by_cluster(pairing.cancel()), Ok(Outcome::Decided(TicketOutcome::Cancelled)));
     assert_eq!(shard.by_cluster(pairing.link), refused(Rejection::TicketAlreadyUsed));
 }

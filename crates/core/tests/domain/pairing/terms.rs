@@ -5,14 +5,14 @@ use kindred_core::cluster::slots::Slots;
 use kindred_core::code::MatchNumber;
 use kindred_core::crypto::canonical::{DeviceProof, proof_bytes};
 use kindred_core::crypto::nonce::nonce;
-use kindred_core::crypto::request_hash;
 use kindred_core::id::Digest;
 use kindred_core::limits::{CODES_OVER_MAX, OPEN_NONCE_TTL_MS, TICKET_KEPT_MS, UNSCANNED_TICKET_KEPT_MS};
-use kindred_core::linking::terms::{StepUp, TicketTerms};
 use kindred_core::migration::slots::{SlotBatch, SlotMigrationStep};
+use kindred_core::model::{StepUp, TicketTerms};
 use kindred_core::state_machine::apply::link_command;
 use kindred_core::state_machine::authenticate::authenticate;
 use kindred_core::state_machine::command::Submission;
+use kindred_core::state_machine::signed_request;
 
 use crate::support::signing::*;
 use crate::support::*;
@@ -311,7 +311,7 @@ fn signed_open() -> (TicketId, Submission) {
         context: None,
         session_lifetime_ms: 0,
     };
-    let (method, hash) = request_hash::of_command(&command, None).unwrap();
+    let (method, hash) = signed_request::of_command(&command, None).unwrap();
     let nonce = nonce(&TICKET_KEY, SHARD, 0).to_vec();
     let unsigned = Signature([0; 64]);
     let mut proof = DeviceProof { account: None, session: None, request, auth_epoch: 0, nonce, signature: unsigned };

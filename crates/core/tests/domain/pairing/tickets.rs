@@ -2,10 +2,10 @@
 
 use crate::support::*;
 use kindred_core::limits;
+use kindred_core::outcome::Effect;
+use kindred_core::state::due_timers;
 use kindred_core::state_machine::apply::link_command;
 use kindred_core::state_machine::command::Decision;
-use kindred_core::state_machine::outcome::Effect;
-use kindred_core::state_machine::state::due_timers;
 
 /// The companion's key.
 const NEW: u8 = 100;

@@ -1,9 +1,7 @@
 //! The invariant checks reject states that `apply` never produces.
 
+use kindred_core::invariants::{check_account, check_change, check_records, check_ticket, check_transition};
 use kindred_core::limits::CODE_TRIES_MAX;
-use kindred_core::state_machine::invariants::{
-    check_account, check_change, check_records, check_ticket, check_transition,
-};
 
 use crate::support::samples::Samples;
 use crate::support::*;

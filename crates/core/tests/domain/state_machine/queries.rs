@@ -3,11 +3,10 @@
 use crate::support::*;
 use kindred_core::account::set_digest;
 use kindred_core::cluster::shard_map::ShardMap;
+use kindred_core::invariants::check_change;
 use kindred_core::limits::{CHANGES_KEPT, QR_TICKET_TTL_MS, REF_WINDOW_FIRST_MS, REF_WINDOW_MS};
 use kindred_core::model::{Role, SetChange};
-use kindred_core::state_machine::invariants::check_change;
-use kindred_core::state_machine::query::answer;
-use kindred_core::state_machine::query::{SessionStatus, TicketAnswer};
+use kindred_core::state_machine::query::{SessionStatus, TicketAnswer, answer};
 
 fn status(shard: &Shard, account: &AccountId, session: SessionId) -> (SessionStatus, Option<u64>) {
     match shard.query(&Query::Session(account.clone(), session)) {

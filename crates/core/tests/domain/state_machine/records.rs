@@ -4,7 +4,7 @@ use kindred_core::code::CodeState;
 use kindred_core::limits::{CODE_TICKET_TTL_MS, CODES_KEPT_MS, SHARD_TIME_STEP_MS_MAX, SILENCE_MS};
 use kindred_core::migration::account::{MoveStep, resolve_staged};
 use kindred_core::model::{DirectoryEntry, DirectoryState};
-use kindred_core::state_machine::outcome::receipt_of;
+use kindred_core::outcome::receipt_of;
 use kindred_core::state_machine::query::SessionStatusSummary;
 
 use crate::support::samples::Samples;

@@ -9,8 +9,8 @@ use kindred_core::limits::{REVOCATION_TTL_MS, TICKET_REPLIES_MAX};
 use kindred_core::model::{
     Account, Actor, EndReason, Role, Session, SetChange, Stub, TicketOutcome, TicketState, Tombstone,
 };
+use kindred_core::state::{Key, Record, Shard, Timer};
 use kindred_core::state_machine::memory::Memory;
-use kindred_core::state_machine::state::{Key, Record, Shard, Timer};
 
 /// History accumulated over the whole run.
 #[derive(Clone, Default)]

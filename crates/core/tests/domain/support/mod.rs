@@ -20,12 +20,12 @@ pub use kindred_core::model::{
     Account, Approval, ApprovalKind, Device, EndReason, Method, Receipt, Rejection, Requester, Scan, Session, Stub,
     Ticket, TicketOutcome, TicketState, Tombstone,
 };
+pub use kindred_core::outcome::{Effect, Outcome, Reply};
+pub use kindred_core::state::{Key, Record, Shard as Clock, Timer, View as _};
 pub use kindred_core::state_machine::apply::apply;
 pub use kindred_core::state_machine::command::{Command, Entry, Invocation, Principal};
 pub use kindred_core::state_machine::memory::Memory;
-pub use kindred_core::state_machine::outcome::{Effect, Outcome, Reply};
 pub use kindred_core::state_machine::query::{Answer, Query};
-pub use kindred_core::state_machine::state::{Key, Record, Shard as Clock, Timer, View as _};
 use proptest::test_runner::{Config, RngSeed};
 
 pub const REGION: RegionIndex = RegionIndex(0);
@@ -45,8 +45,8 @@ pub struct Shard {
     pub is_compact: bool,
     /// 0 by default, as in the entries of cluster versions 1 and 2.
     pub event_retention_ms: u64,
-    pub is_version_4: bool,
-    pub is_version_5: bool,
+    pub has_revocation_rules: bool,
+    pub has_removal_rules: bool,
     /// Time that has passed on the wall clock alone, as in an outage.
     pub outage_ms: u64,
     counter: u64,
@@ -62,8 +62,8 @@ impl Default for Shard {
             index: 0,
             is_compact: crate::is_compact(),
             event_retention_ms: 0,
-            is_version_4: false,
-            is_version_5: false,
+            has_revocation_rules: false,
+            has_removal_rules: false,
             outage_ms: 0,
             counter: 0,
             skip_checks: false,
@@ -83,7 +83,8 @@ impl Shard {
 
     /// Like [`Self::with_account`], at cluster version 4.
     pub fn at_version_4() -> (Self, AccountId, Session) {
-        let mut shard = Self { is_compact: true, is_version_4: true, event_retention_ms: HOUR_MS, ..Self::default() };
+        let mut shard =
+            Self { is_compact: true, has_revocation_rules: true, event_retention_ms: HOUR_MS, ..Self::default() };
         let (id, primary) = shard.registered(1);
         (shard, id, primary)
     }
@@ -91,7 +92,7 @@ impl Shard {
     /// Like [`Self::with_account`], at cluster version 5.
     pub fn at_version_5() -> (Self, AccountId, Session) {
         let (shard, id, primary) = Self::at_version_4();
-        (Self { is_version_5: true, ..shard }, id, primary)
+        (Self { has_removal_rules: true, ..shard }, id, primary)
     }
 
     /// Applies one entry, checks that doing so is deterministic (I14), and checks the invariants.
@@ -113,9 +114,9 @@ impl Shard {
             is_compact: self.is_compact,
             event_retention_ms: self.event_retention_ms,
             commands,
-            is_version_4: self.is_version_4,
-            is_version_5: self.is_version_5,
-            steady_wall_ms: if self.is_version_5 { wall_ms } else { 0 },
+            has_revocation_rules: self.has_revocation_rules,
+            has_removal_rules: self.has_removal_rules,
+            steady_wall_ms: if self.has_removal_rules { wall_ms } else { 0 },
             has_lock_events: false,
         };
         let applied = apply(&self.memory, &entry, self.index, REGION).unwrap();

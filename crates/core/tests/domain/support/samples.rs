@@ -1,9 +1,9 @@
 //! Sample records, produced by a real shard.
 
-use kindred_core::account::bundle::{Bundle, ExportPage};
+use kindred_core::migration::bundle::{Bundle, ExportPage};
 use kindred_core::model::SetChange;
-use kindred_core::state_machine::outcome::IdempotencyRecord;
-use kindred_core::state_machine::state::AccountPayload;
+use kindred_core::outcome::IdempotencyRecord;
+use kindred_core::state::AccountPayload;
 
 use super::*;
 

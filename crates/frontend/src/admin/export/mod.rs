@@ -13,9 +13,8 @@ use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::crypto::canonical::sha256;
 use kindred_core::id::{AccountId, RegionIndex};
 use kindred_core::limits::{BUNDLE_BYTES_MAX, EXPORT_ACCOUNTS_MAX};
-use kindred_core::migration::history::PieceSet;
+use kindred_core::state::{Key, PieceSet};
 use kindred_core::state_machine::query::{Answer, Query};
-use kindred_core::state_machine::state::Key;
 use kindred_wire::convert::bundle::{bundle, decode_cursor, history_piece};
 use kindred_wire::convert::raw;
 use kindred_wire::pb::admin::v1 as pb;
@@ -213,7 +212,7 @@ impl Export {
         let account = self.after.as_ref().map(|last| raw(last.as_bytes())).unwrap_or_default();
         pb::ExportAccountsReply {
             cursor: Some(pb::Cursor { shard: 0, account, map_epoch: self.scan.epoch }),
-            includes_deleted: self.scan.includes_deleted(),
+            includes_deleted: true,
             instance: self.router.shards().instance().0,
             ..page
         }

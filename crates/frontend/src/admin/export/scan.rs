@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::future::try_join_all;
-use kindred_core::account::bundle::{Bundle, ExportPage};
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::id::{AccountId, RegionIndex, ShardId};
+use kindred_core::migration::bundle::{Bundle, ExportPage};
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::shards::Consistency;
 use kindred_wire::status::{Failure, WHY};
@@ -74,8 +74,6 @@ struct ShardScan {
     found: BTreeMap<AccountId, Found>,
     after: Option<AccountId>,
     is_done: bool,
-    /// A leader that does not export deleted accounts has answered.
-    omits_deleted: bool,
 }
 
 impl Scan {
@@ -86,13 +84,8 @@ impl Scan {
             found: BTreeMap::new(),
             after: after.cloned(),
             is_done: false,
-            omits_deleted: false,
         };
         Self { router, epoch: map.epoch, shards: map.shards().into_iter().map(scan).collect() }
-    }
-
-    pub(super) fn includes_deleted(&self) -> bool {
-        !self.shards.iter().any(|scan| scan.omits_deleted)
     }
 
     /// Discards the pages, so that the ids after `after` are read again.
@@ -135,7 +128,6 @@ impl ShardScan {
         self.found.extend(moved.into_iter().map(|id| (id, Found::Moved)));
         self.found.extend(too_large.into_iter().map(|id| (id, Found::TooLarge)));
         if let Some(home) = self.home {
-            self.omits_deleted |= deleted.is_none();
             for snapshot in Snapshot::all(bundles, deleted, home) {
                 let account = &snapshot.bundle.account;
                 let id = account.id.clone();

@@ -56,9 +56,8 @@ impl Checkpoint {
         self.passed
     }
 
-    /// Moves the cursor, and returns the changes to the held events, which must be stored with it. Without `can_hold`,
-    /// as before cluster version 4, the cursor stays before the first undelivered event.
-    pub(super) fn advance(&mut self, queue: &mut DeliveryQueue, can_hold: bool) -> Vec<HeldEvent> {
+    /// Moves the cursor, and returns the changes to the held events, which must be stored with it.
+    pub(super) fn advance(&mut self, queue: &mut DeliveryQueue) -> Vec<HeldEvent> {
         queue.changed.split_off(&(self.passed + 1));
         let mut numbers: Vec<_> = std::iter::from_fn(|| queue.changed.pop_first()).take(HELD_EVENTS_PAGE_MAX).collect();
         let undelivered = |after: u64, last: u64| queue.pending.range(after + 1..last + 1).map(|(number, _)| *number);
@@ -67,7 +66,7 @@ impl Checkpoint {
             mutant!(let left = if crate::mutants::webhook_saves_unsent() { Vec::new() } else { left });
             // Reads also pile up behind the events of a few accounts that keep failing.
             let is_due = queue.answered > self.passed || self.reads.len() > READS_MAX / 2;
-            let may_hold = can_hold && is_due && numbers.len() < 2 * HELD_EVENTS_PAGE_MAX;
+            let may_hold = is_due && numbers.len() < 2 * HELD_EVENTS_PAGE_MAX;
             if !left.is_empty() && !may_hold {
                 self.reads.push_front((last, cursor));
                 break;

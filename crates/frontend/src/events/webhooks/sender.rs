@@ -7,7 +7,6 @@ use std::time::Duration;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use kindred_core::account::event_log::{HeldEvent, WebhookProgress};
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::disaster_recovery::incarnation;
 use kindred_core::env::Env;
 use kindred_health::faults::Fault;
@@ -75,17 +74,7 @@ impl WebhookSender {
     }
 
     fn is_sender(&self) -> bool {
-        let shards = self.router.shards();
-        shards.cluster_version() >= ClusterVersion::EVENTS
-            && self.metadata.shard().is_ok_and(|shard| shards.is_leader(shard))
-    }
-
-    fn can_hold(&self, stored: &WebhookProgress) -> bool {
-        self.router.shards().cluster_version() >= ClusterVersion::HELD_EVENTS || stored.held.last_number > 0
-    }
-
-    fn can_announce_faults(&self) -> bool {
-        self.router.shards().cluster_version() >= ClusterVersion::FAULT_EVENTS
+        self.metadata.shard().is_ok_and(|shard| self.router.shards().is_leader(shard))
     }
 
     async fn next_faults(&self) -> Vec<Fault> {
@@ -118,24 +107,18 @@ impl WebhookSender {
                 Some(saved) = saving.next() => {
                     stored = saved?;
                     state.on_saved(self.now());
-                    if polling.is_empty() && state.wants_faults() && self.can_announce_faults() {
+                    if polling.is_empty() && state.wants_faults()   {
                         polling.push(self.next_faults());
                     }
                 }
                 Some(records) = polling.next() => state.on_faults(&records, self.now()),
                 () = sleep_until(save_at), if saving.is_empty() => {
                     state.expire(retention_ms, self.now());
-                    let (progress, events) = state.progress(self.can_hold(&stored), self.env.clock.wall_ms());
+                    let (progress, events) = state.progress(self.env.clock.wall_ms());
                     saving.push(self.save(name, stored.clone(), progress, events));
                     save_at = Instant::now() + TICK;
                 }
-                Some((number, mut attempt)) = attempts.next() => {
-                    // Before cluster version 4, an operator cannot enable an endpoint again, so 410 is a plain error.
-                    if let Attempt::Failed(DeliveryFailure { kind: kind @ FailureKind::Gone, .. }) = &mut attempt
-                        && !self.can_hold(&stored)
-                    {
-                        *kind = FailureKind::Error;
-                    }
+                Some((number, attempt)) = attempts.next() => {
                     state.on_attempt(number, attempt, self.now(), u8::from_le_bytes(self.env.random()));
                     save_at = save_at.min(Instant::now() + SAVE_DELAY);
                 }

@@ -166,12 +166,12 @@ impl<'a> EndpointState<'a> {
     }
 
     /// Moves the cursor, and returns the changes to the held events.
-    fn hold_events(&mut self, can_hold: bool) -> Vec<HeldEvent> {
+    fn hold_events(&mut self) -> Vec<HeldEvent> {
         if !self.fault_events.is_empty() {
             // They are numbered after all that has been read, so the cursor must not wait for the endpoint's answers.
             self.queue.answered = self.checkpoint.last_read();
         }
-        let mut held = self.checkpoint.advance(&mut self.queue, can_hold);
+        let mut held = self.checkpoint.advance(&mut self.queue);
         if self.fault_events.is_empty() || self.checkpoint.has_passed_all() {
             self.announced = self.announcer.to_bytes();
             for event in std::mem::take(&mut self.fault_events) {
@@ -184,12 +184,12 @@ impl<'a> EndpointState<'a> {
     }
 
     /// What to store next, without a version. The sender must stop if it cannot.
-    pub(super) fn progress(&mut self, can_hold: bool, saved_wall_ms: u64) -> (WebhookProgress, Vec<HeldEvent>) {
+    pub(super) fn progress(&mut self, saved_wall_ms: u64) -> (WebhookProgress, Vec<HeldEvent>) {
         let endpoint = self.endpoint.name();
-        let events = self.hold_events(can_hold);
+        let events = self.hold_events();
         let mut held = HeldSummary::default();
         held.last_number = self.checkpoint.last_held;
-        held.is_disabled = can_hold && self.queue.throttle.is_disabled;
+        held.is_disabled = self.queue.throttle.is_disabled;
         let mut oldest_wall_ms = None;
         let mut has_failures = false;
         for (number, pending) in &self.queue.pending {

@@ -24,7 +24,6 @@ const RETENTION_MS: u64 = 10_000_000;
 struct Sender {
     queue: DeliveryQueue,
     checkpoint: Checkpoint,
-    can_hold: bool,
     held: BTreeMap<u64, Vec<u8>>,
     second: u64,
 }
@@ -32,8 +31,7 @@ struct Sender {
 impl Sender {
     fn with(names: &str) -> Self {
         let checkpoint = Checkpoint::new(Cursor::default(), 0);
-        let mut sender =
-            Self { queue: DeliveryQueue::new(false), checkpoint, can_hold: true, held: BTreeMap::new(), second: 0 };
+        let mut sender = Self { queue: DeliveryQueue::new(false), checkpoint, held: BTreeMap::new(), second: 0 };
         sender.push(names);
         sender
     }
@@ -76,7 +74,7 @@ impl Sender {
                     }
                 }
             }
-            self.held.extend(self.checkpoint.advance(&mut self.queue, self.can_hold));
+            self.held.extend(self.checkpoint.advance(&mut self.queue));
             self.held.retain(|_, record| !record.is_empty());
             self.second += 1;
         }
@@ -186,7 +184,7 @@ fn a_recovery_renumbers_the_fault_events_that_may_never_have_been_committed() {
     }
     assert_eq!(Vec::from_iter(state.queue.pending.keys()), [&1], "the others wait until they are stored");
     let sequence = |record: Vec<u8>| Delivery::decode(&record[..]).unwrap().fault.map(|event| event.sequence);
-    let changes = state.progress(true, 0).1.into_iter().map(|(number, record)| (number, sequence(record)));
+    let changes = state.progress(0).1.into_iter().map(|(number, record)| (number, sequence(record)));
     assert_eq!(Vec::from_iter(changes), [(2, None), (3, None), (4, Some(1_001)), (5, Some(1_002))]);
 }
 
@@ -208,18 +206,6 @@ fn endpoint_is_disabled_once_it_is_gone_for_several_accounts() {
     sender.push("b1 c1 c2");
     assert_eq!(sender.run(200, failing(Gone, "")), "100:b1 100:c1");
     assert!(sender.queue.throttle.is_disabled);
-}
-
-#[test]
-fn before_version_4_the_cursor_waits_but_the_sender_does_not() {
-    let mut sender = Sender { can_hold: false, ..Sender::with("b1 a1") };
-    for second in 1..=5 {
-        (0..1_000).for_each(|_| sender.push("b2"));
-        assert_eq!(sender.run(second, failing(Refused, "a")).matches("b2").count(), 1_000);
-    }
-    assert_eq!(sender.stored(), "1");
-    sender.run(10, |_| None);
-    assert_eq!(sender.stored(), "5002");
 }
 
 #[test]

@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use kindred_core::handoff::query::{HandoffsAnswer, Selector};
 use kindred_core::handoff::{Handoff, SESSION_ENDED, Side, State};
 use kindred_core::id::{AccountId, SessionId, ShardId, TicketId};
 use kindred_core::limits::HANDOFF_FIRST_HEARTBEAT_MS;
 use kindred_core::state_machine::events::{Companion, HandoffEnd};
+use kindred_core::state_machine::query::handoffs::{HandoffsAnswer, Selector};
 use kindred_core::state_machine::query::{Answer, Query, SessionStatus};
 use kindred_health::limits::{FOLLOWED_MAX, HISTORY_DEADLINE_MS};
 use kindred_health::outcome::SKIPPED;

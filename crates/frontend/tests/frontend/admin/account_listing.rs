@@ -73,11 +73,3 @@ async fn unavailable_shard_fails_the_listing_of_its_region_only() {
     let west = ListAccountsRequest { region: "west".into(), ..Default::default() };
     assert_eq!(all_pages(&client, west).await.len(), 1);
 }
-
-#[tokio::test]
-async fn listing_needs_a_finalized_upgrade() {
-    let cluster = Cluster::start().await;
-    cluster.groups.undo_finalization();
-    let error = cluster.client(&[OPS]).list_accounts(ListAccountsRequest::default()).await.unwrap_err();
-    assert!(error.to_string().contains("kindred ctl upgrade finalize"), "{error}");
-}

@@ -1,7 +1,6 @@
 //! What incident mode refuses, and what it must not.
 
 use kindred_client::{AccountRecoveryProgress, Client, LinkedDevice, Operator, Qr};
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::limits::{COMPANION_IDLE_MS, IDLE_WARNINGS_MS};
 use kindred_core::model::{Device as DeviceInfo, Requester};
 use kindred_wire::convert::raw;
@@ -124,14 +123,6 @@ async fn lost_reply_opens_one_incident_which_is_listed_without_a_leader() {
     assert_eq!((state.is_stale, state.incidents.len()), (true, 1));
 }
 
-#[tokio::test]
-async fn incident_needs_a_finalized_upgrade() {
-    let cluster = Cluster::start().await;
-    cluster.groups.undo_finalization();
-    let error = cluster.client(&[OPS]).open_incident(open_request(&cluster, "")).await.unwrap_err();
-    assert!(error.to_string().contains("kindred ctl upgrade finalize"), "{error}");
-}
-
 fn update_request(cluster: &Cluster, id: u64, message: &str) -> UpdateIncidentRequest {
     UpdateIncidentRequest { request_id: raw(cluster.request().as_bytes()), id, message: message.into() }
 }
@@ -161,15 +152,6 @@ async fn update_is_posted_once_and_is_public_while_its_incident_is_open() {
         Vec::from_iter(listed.map(|it| format!("{}: {}", it.operator, it.note))),
         ["root: Found", "root: Fixed"]
     );
-}
-
-#[tokio::test]
-async fn update_needs_cluster_version_4() {
-    let cluster = Cluster::start().await;
-    cluster.groups.set_cluster_version(ClusterVersion(3));
-    let id = open(&cluster, "").await;
-    let error = cluster.client(&[OPS]).update_incident(update_request(&cluster, id, "Found")).await.unwrap_err();
-    assert!(error.to_string().contains("kindred ctl upgrade finalize"), "{error}");
 }
 
 #[tokio::test]

@@ -64,16 +64,6 @@ async fn leadership_transfers_only_to_eligible_nodes() {
 }
 
 #[tokio::test]
-async fn directory_split_needs_a_finalized_upgrade() {
-    let cluster = Cluster::start().await;
-    cluster.groups.undo_finalization();
-    let client = cluster.client(&[OPS]);
-    let error = client.move_slots(1, None, 1).await.unwrap_err();
-    assert!(error.to_string().contains("kindred ctl upgrade finalize"), "{error}");
-    client.move_slots(100, None, 1).await.unwrap();
-}
-
-#[tokio::test]
 async fn repeated_directory_split_is_accepted_and_moves_all_slots() {
     let cluster = Cluster::start().await;
     let client = cluster.client(&[OPS]);

@@ -1,9 +1,9 @@
 //! Requests to kindred.account.v1.Account.
 
 use kindred_client::LinkedDevice;
-use kindred_core::crypto::request_hash;
 use kindred_core::id::AccountId;
 use kindred_core::model::{Device as DeviceInfo, Requester};
+use kindred_core::request_hash;
 use kindred_wire::convert::{self, raw};
 use kindred_wire::pb::account::v1 as pb;
 use prost::Message;

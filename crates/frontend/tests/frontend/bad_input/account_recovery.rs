@@ -3,9 +3,9 @@
 use kindred_core::account::account_recovery::{
     METHOD_CANCEL, METHOD_COMPLETE, METHOD_START, cancel_hash, complete_hash, start_hash,
 };
-use kindred_core::crypto::request_hash::METHOD_REGISTER;
 use kindred_core::id::{AccountId, AccountRecoveryId, Digest};
 use kindred_core::model::Device as DeviceInfo;
+use kindred_core::request_hash::METHOD_REGISTER;
 use kindred_wire::convert::{self, raw};
 use kindred_wire::pb::account::v1 as pb;
 use kindred_wire::pb::session::v1::DeviceProof;

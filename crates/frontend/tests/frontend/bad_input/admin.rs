@@ -1,8 +1,8 @@
 //! Requests to kindred.admin.v1.Admin.
 
-use kindred_core::account::bundle::Bundle;
 use kindred_core::account::set_digest;
 use kindred_core::id::{AccountId, ClaimId, PublicKey, RegionIndex, SessionId};
+use kindred_core::migration::bundle::Bundle;
 use kindred_core::model::{Account, Device, Role, Session};
 use kindred_wire::convert::bundle::bundle;
 use kindred_wire::convert::raw;

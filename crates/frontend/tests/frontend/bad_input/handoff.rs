@@ -1,9 +1,9 @@
 //! Requests to kindred.handoff.v1.Handoff, about the open handoff from ann's primary to her companion.
 
 use kindred_client::LinkedDevice;
-use kindred_core::crypto::request_hash::METHOD_UNLINK;
 use kindred_core::handoff::{Manifest, Timeouts, request_hash};
 use kindred_core::id::Digest;
+use kindred_core::request_hash::METHOD_UNLINK;
 use kindred_wire::convert::{self, raw};
 use kindred_wire::pb::handoff::v1 as pb;
 use kindred_wire::pb::session::v1::DeviceProof;

@@ -1,8 +1,8 @@
 //! Requests to `kindred.account.v1.Lifecycle`.
 
 use kindred_core::account::account_recovery::{METHOD_APPROVE, METHOD_CANCEL, cancel_hash};
-use kindred_core::crypto::request_hash::{self, METHOD_DELETE, METHOD_SIGN_OUT_PRIMARY};
 use kindred_core::id::AccountRecoveryId;
+use kindred_core::request_hash::{self, METHOD_DELETE, METHOD_SIGN_OUT_PRIMARY};
 use kindred_wire::convert::raw;
 use kindred_wire::pb::account::v1 as pb;
 use prost::Message as _;

@@ -1,8 +1,8 @@
 //! Requests to `kindred.account.v1.Logins`.
 
-use kindred_core::crypto::request_hash::{self, METHOD_JOIN};
 use kindred_core::limits::{ACCOUNT_NAME_BYTES_MAX, SESSION_LIFETIME_MS_MAX};
 use kindred_core::model::Device as DeviceInfo;
+use kindred_core::request_hash::{self, METHOD_JOIN};
 use kindred_wire::convert::{self, raw};
 use kindred_wire::pb::account::v1 as pb;
 use prost::Message as _;

@@ -1,9 +1,9 @@
 //! Requests to kindred.pairing.v1.Pairing.
 
 use kindred_client::{Device, LinkedDevice};
-use kindred_core::crypto::request_hash;
 use kindred_core::limits::{APPROVALS_MAX, ENVELOPE_BYTES_MAX};
 use kindred_core::model::Requester;
+use kindred_core::request_hash;
 use kindred_wire::convert::{self, raw};
 use kindred_wire::pb::pairing::v1 as pb;
 use kindred_wire::pb::pairing::v1::watch_ticket_request::Access;

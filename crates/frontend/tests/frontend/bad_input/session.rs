@@ -1,8 +1,8 @@
 //! Requests to kindred.session.v1.Session.
 
-use kindred_core::crypto::request_hash;
 use kindred_core::id::{Digest, SessionId};
 use kindred_core::reconcile::{ClientView, Set};
+use kindred_core::request_hash;
 use kindred_wire::convert::raw;
 use kindred_wire::convert::reconcile::client_view;
 use kindred_wire::pb::session::v1 as pb;

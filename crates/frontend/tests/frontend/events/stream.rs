@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kindred_client::{EventWatch, LinkedDevice, Operator};
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::handoff::Manifest;
 use kindred_core::id::AccountRecoveryId;
 use kindred_core::limits::HANDOFF_FIRST_HEARTBEAT_MS;
@@ -240,10 +239,4 @@ async fn refusals_name_the_next_step() {
     let in_microseconds = cluster.env.clock.wall_ms() * 1_000;
     assert_advice(first(Some(in_microseconds), "").await, invalid, "in ms since the Unix epoch");
     assert_advice(ops.replay_webhook("push", 0).await, invalid, "configure one on every node");
-
-    cluster.groups.set_cluster_version(ClusterVersion(2));
-    let advice = "kindred ctl upgrade finalize";
-    assert_advice(first(None, "").await, invalid, advice);
-    assert_advice(ops.list_webhooks().await, invalid, advice);
-    assert_advice(ops.replay_webhook("push", 0).await, invalid, advice);
 }

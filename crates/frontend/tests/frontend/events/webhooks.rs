@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kindred_client::LinkedDevice;
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::limits::EVENT_RETENTION_MS_DEFAULT;
 use kindred_frontend::WebhookEndpoint;
 use kindred_wire::convert::events::{is_fault_type, type_name};
@@ -249,21 +248,6 @@ async fn endpoint_without_a_sender_is_told_of_the_events_that_expired() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn sender_leaves_the_shards_alone_until_the_upgrade_is_finalized() {
-    let f = Fixture::new().await;
-    let endpoint = Endpoint::new("push", Script::Accept);
-    f.cluster.groups.set_cluster_version(ClusterVersion(2));
-    f.start("a", &endpoint);
-    let mut ann = f.account("ann").await;
-    f.pass(3).await;
-    assert!(f.cluster.groups.take_leader_calls().iter().all(|call| !call.contains("Webhook")));
-    f.cluster.groups.set_cluster_version(ClusterVersion(3));
-    f.cluster.link("north", &mut ann).await;
-    f.pass(3).await;
-    assert_eq!(endpoint.take(), "ann1");
-}
-
-#[tokio::test(start_paused = true)]
 async fn refused_events_survive_a_new_sender_until_an_operator_retries_or_drops_them() {
     let f = Fixture::new().await;
     let ops = f.cluster.client(&[OPS]);
@@ -351,16 +335,12 @@ async fn fault_reaches_the_endpoints_that_ask_for_it_once_despite_failures_and_l
 }
 
 #[tokio::test(start_paused = true)]
-async fn fault_waits_for_cluster_version_4_and_ends_when_every_node_has_lost_its_record() {
+async fn fault_ends_when_every_node_has_lost_its_record() {
     let f = Fixture::new().await;
     let pager = Endpoint::new(PAGER, Script::Accept);
     f.refuse_approvals().await;
     f.await_fault(false).await;
-    f.cluster.groups.set_cluster_version(ClusterVersion(3));
     let task = f.start("a", &pager);
-    f.pass(22).await;
-    assert_eq!(pager.take(), "");
-    f.cluster.groups.set_cluster_version(ClusterVersion::FAULT_EVENTS);
     f.pass(6).await;
     assert_eq!(pager.take_types(), ["fault.started"]);
 

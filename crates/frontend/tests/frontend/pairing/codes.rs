@@ -3,7 +3,6 @@
 use crate::support::{Cluster, FailAt, OPS, REGIONS, assert_advice, refusal_reason};
 use kindred_admission::limits::WRONG_CODES_PER_MINUTE;
 use kindred_client::{Approve, Client, Device, Error, LinkedDevice, Operator};
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::code::{Code, MatchNumber};
 use kindred_core::id::{AccountId, PublicKey, ShardId, TicketId};
 use kindred_core::model::{Device as DeviceInfo, Requester};
@@ -406,16 +405,6 @@ async fn code_is_found_after_its_account_migrates() {
 }
 
 #[tokio::test]
-async fn only_the_latest_code_works_at_cluster_version_1() {
-    let (cluster, mut phone) = Cluster::with_account("east").await;
-    cluster.groups.undo_finalization();
-    let older = open(&cluster, "north", &phone.account).await;
-    let newer = open(&cluster, "north", &phone.account).await;
-    assert_eq!(reason_and_tries(try_code(&cluster, &mut phone, &older.code()).await), mismatch(4));
-    try_code(&cluster, &mut phone, &newer.code()).await.unwrap();
-}
-
-#[tokio::test]
 async fn code_without_an_account_goes_to_the_first_that_types_it() {
     let (cluster, mut phone) = Cluster::with_account("east").await;
     let mut bob = cluster.register("bob", "west").await;
@@ -430,17 +419,6 @@ async fn code_without_an_account_goes_to_the_first_that_types_it() {
         assert_eq!(refusal_reason(client.approve(&phone, &approval, cluster.request()).await), Reason::StepUpRequired);
         client.approve_with_number(&phone, &approval, companion.number(), cluster.request()).await.unwrap();
     }
-}
-
-#[tokio::test]
-async fn node_calls_no_code_wrong_until_it_has_read_the_cluster_version() {
-    let (cluster, mut phone) = Cluster::with_account("east").await;
-    let code = open_unbound(&cluster, "north").await.code();
-    cluster.groups.set_node_version(ClusterVersion::INITIAL);
-    let answer = cluster.no_retry("west").scan_code(&mut phone, &code, cluster.request()).await;
-    assert_eq!(refusal_reason(answer), Reason::ShardUnavailable);
-    cluster.groups.set_node_version(ClusterVersion::LATEST);
-    try_code(&cluster, &mut phone, &code).await.unwrap();
 }
 
 #[tokio::test]

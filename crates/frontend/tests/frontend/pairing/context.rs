@@ -1,7 +1,6 @@
 //! A scan reports the network, place and origin that gateways observed (I44).
 
 use kindred_client::{Device, LinkedDevice};
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::RequestId;
 use kindred_core::model::Requester;
 use kindred_wire::caller::{CLIENT_ADDRESS_METADATA, ORIGIN_METADATA, PLACE_METADATA};
@@ -101,13 +100,10 @@ async fn a_retry_from_the_owners_network_does_not_change_the_context() {
 }
 
 #[tokio::test]
-async fn there_is_no_context_without_a_gateway_or_before_cluster_version_3() {
+async fn there_is_no_context_without_a_gateway() {
     let mut fixture = Fixture::new().await;
     let home = ["192.0.2.1", "Liège", ORIGIN];
     let opened = fixture.open(fixture.cluster.request(), [""; 3]).await.unwrap();
-    assert_eq!(fixture.scan(&opened, home).await, None);
-    fixture.cluster.groups.set_cluster_version(ClusterVersion(2));
-    let opened = fixture.open(fixture.cluster.request(), home).await.unwrap();
     assert_eq!(fixture.scan(&opened, home).await, None);
 }
 

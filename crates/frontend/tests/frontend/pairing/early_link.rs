@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use kindred_client::watch::TicketWatch;
 use kindred_client::{Approve, Device, LinkedDevice};
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_wire::caller::TICKET_VERSION_METADATA;
 use kindred_wire::convert::raw;
 use kindred_wire::pb::pairing::v1::WatchTicketRequest;
@@ -90,17 +89,4 @@ async fn refusal_comes_from_the_ticket() {
     assert_eq!(outcome(&mut watch).await, None);
     cluster.groups.set_auto_deliver(true);
     assert!(matches!(outcome(&mut watch).await, Some((Event::Refused(_), _))));
-}
-
-#[tokio::test(start_paused = true)]
-async fn watch_waits_for_the_ticket_at_cluster_version_2() {
-    let (cluster, mut phone) = Cluster::with_account("north").await;
-    cluster.groups.set_cluster_version(ClusterVersion(2));
-    let (device, approve) = scan_in_other_shard(&cluster, &mut phone).await;
-    let client = cluster.client(&["north"]);
-    client.approve(&phone, &approve, cluster.request()).await.unwrap();
-    let mut watch = client.watch_ticket_as(&device, &approve.ticket, cluster.request());
-    assert_eq!(outcome(&mut watch).await, None);
-    cluster.groups.set_auto_deliver(true);
-    assert!(matches!(outcome(&mut watch).await, Some((Event::Linked(_), _))));
 }

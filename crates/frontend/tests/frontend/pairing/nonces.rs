@@ -119,7 +119,8 @@ async fn the_nonce_in_a_qr_code_lasts_as_long_as_the_ticket_and_a_wrong_one_is_r
 #[tokio::test(start_paused = true)]
 async fn a_fetched_nonce_opens_a_ticket_for_no_longer_than_any_other() {
     use kindred_core::crypto::canonical::{DeviceProof, proof_bytes};
-    use kindred_core::crypto::{device_key::SecretKey, request_hash};
+    use kindred_core::crypto::device_key::SecretKey;
+    use kindred_core::request_hash;
     let cluster = Cluster::start().await;
     let secret = SecretKey::new(kindred_client::KeyType::Ed25519, &[3; 32]);
     let key = secret.public_key();

@@ -1,13 +1,11 @@
 //! Pairing under a linking policy and during an incident.
 
 use kindred_client::{Approve, Device, LinkedDevice};
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::code::MatchNumber;
 use kindred_core::id::TicketId;
 use kindred_core::limits::{QR_TICKET_TTL_MS, UNSCANNED_TICKET_KEPT_MS};
-use kindred_core::linking::terms::StepUp;
 use kindred_core::linking::{LinkingPolicy, LinkingStep, Plan, RolloutAction, Stage, bucket};
-use kindred_core::model::{Device as DeviceInfo, Requester};
+use kindred_core::model::{Device as DeviceInfo, Requester, StepUp};
 use kindred_wire::caller::LOCATION_METADATA;
 use kindred_wire::convert::{self, raw};
 use kindred_wire::pb::pairing::v1 as pb;
@@ -107,14 +105,14 @@ impl Companion {
 }
 
 #[tokio::test]
-async fn node_opens_no_ticket_until_it_has_read_the_cluster_version() {
+async fn node_opens_no_ticket_until_it_has_read_the_registry() {
     let (cluster, _) = Cluster::with_account("east").await;
     roll_out(&cluster, LinkingPolicy { qr_ticket_ttl_ms: 20_000, ..LinkingPolicy::default() });
     let client = cluster.client(&["north"]);
     let device = candidate(&cluster);
-    cluster.groups.set_node_version(ClusterVersion::INITIAL);
+    cluster.groups.set_registry_unread(true);
     assert_eq!(refusal_reason(client.open(&device, &requester(), cluster.request()).await), Reason::ShardUnavailable);
-    cluster.groups.set_node_version(ClusterVersion::LATEST);
+    cluster.groups.set_registry_unread(false);
     assert_eq!(client.open(&device, &requester(), cluster.request()).await.unwrap().policy_version, 1);
 }
 

@@ -9,7 +9,6 @@ use ed25519_dalek::{Signer as _, SigningKey};
 use kindred_client::tokens::TokenRefresher;
 use kindred_client::{Approve, Client, LinkedDevice, Operator};
 use kindred_core::cluster::settings::RENEWAL_INTERVAL;
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::crypto::region_keys::Purpose;
 use kindred_core::id::RegionKeyId;
 use kindred_core::limits::{REGION_KEY_PASSIVE_MS, TOKEN_TTL_MS};
@@ -126,8 +125,7 @@ async fn renewal_interval_is_a_setting_that_changes_no_lifetime() {
             assert!(audience == Audience::JwtOnly || seconds.contains(&(token.renew_after_ms / 1_000)), "{token:?}");
         }
     }
-    for (version, interval) in [(4, "61m"), (4, ""), (3, "1h")] {
-        cluster.groups.set_cluster_version(ClusterVersion(version));
+    for interval in ["61m", ""] {
         let refused = operator.set_cluster_setting(RENEWAL_INTERVAL, interval).await.unwrap_err();
         assert_eq!(refused.reason(), Some(Reason::InvalidRequest));
     }

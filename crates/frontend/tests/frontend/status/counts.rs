@@ -8,7 +8,7 @@ use kindred_core::code::Code;
 use kindred_core::handoff::{Manifest, Timeouts};
 use kindred_core::limits::{HANDOFF_TIMEOUT_MS_MIN, QR_TICKET_TTL_MS};
 use kindred_core::linking::LinkingPolicy;
-use kindred_core::linking::terms::StepUp;
+use kindred_core::model::StepUp;
 use kindred_health::latency::bucket;
 use kindred_health::limits::{REPEAT_MS, RETRY_GRACE_MS};
 use kindred_health::snapshot::{Cohort, SessionEvent, Stage};

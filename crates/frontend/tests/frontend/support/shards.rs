@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use kindred_core::cluster::features::{Feature, Features};
 use kindred_core::cluster::instance::Instance;
 use kindred_core::cluster::membership::{self, ShardStatus};
 use kindred_core::cluster::registry::{Node, Registry, RegistryStep, Site};
@@ -21,14 +20,13 @@ use kindred_core::id::{AccountId, ClusterId, RegionIndex, RegionKeyId, RequestId
 use kindred_core::limits::EVENT_RETENTION_MS_DEFAULT;
 use kindred_core::migration::account::{MoveStep, StepTarget, pending_steps};
 use kindred_core::model::{EndReason, Stub};
+use kindred_core::outcome::{Aggregate, CommitResult, Effect, OutboxItem};
+use kindred_core::state::{Key, Record, View, recovered};
 use kindred_core::state_machine::apply::apply;
 use kindred_core::state_machine::authenticate::{AuthenticationContext, authenticate};
 use kindred_core::state_machine::command::{Command, Entry, Invocation, Principal, Submission};
 use kindred_core::state_machine::memory::Memory;
-use kindred_core::state_machine::outcome::{Aggregate, CommitResult, Effect, OutboxItem};
-use kindred_core::state_machine::query::answer;
-use kindred_core::state_machine::query::{Answer, Query};
-use kindred_core::state_machine::state::{Key, Record, View};
+use kindred_core::state_machine::query::{Answer, Query, answer};
 use kindred_wire::pb::admin::v1::{
     BackupHeader, HoldBackupReply, HoldBackupRequest, OpenBackupReply, ReadBackupReply, ReadBackupRequest,
     TakeBackupReply, take_backup_reply,
@@ -77,9 +75,8 @@ pub struct Groups {
     auto_deliver: Mutex<bool>,
     /// Remaining budget of account migration steps.
     migration_steps: Mutex<usize>,
-    /// The cluster version that the nodes have reached.
-    cluster_version: Mutex<ClusterVersion>,
-    features: Mutex<Features>,
+    /// Whether the nodes have yet to read the registry.
+    is_registry_unread: Mutex<bool>,
     /// The leaders' wall clock.
     wall_ms: AtomicU64,
     event_retention_ms: AtomicU64,
@@ -104,8 +101,7 @@ impl Groups {
             leader_calls: Mutex::default(),
             auto_deliver: Mutex::new(true),
             migration_steps: Mutex::new(usize::MAX),
-            cluster_version: Mutex::new(ClusterVersion::LATEST),
-            features: Mutex::new(Feature::ALL.into()),
+            is_registry_unread: Mutex::default(),
             wall_ms: AtomicU64::new(1_700_000_000_000),
             event_retention_ms: AtomicU64::new(EVENT_RETENTION_MS_DEFAULT),
             sole_leader: Mutex::default(),
@@ -147,27 +143,8 @@ impl Groups {
         self.propose(self.map.directory[0], 0, vec![invocation]).remove(0).reply.unwrap();
     }
 
-    /// Leaves the nodes only these features, as in a cluster that began at the first cluster version.
-    pub fn enable_only(&self, features: &[Feature]) {
-        *self.features.lock() = features.iter().copied().collect();
-    }
-
-    /// Puts the nodes and the registry at the first cluster version, as during an upgrade.
-    pub fn undo_finalization(&self) {
-        self.set_cluster_version(ClusterVersion::INITIAL);
-    }
-
-    /// Leaves the registry as it is, as on a node that has not followed it yet.
-    pub fn set_node_version(&self, version: ClusterVersion) {
-        *self.cluster_version.lock() = version;
-    }
-
-    pub fn set_cluster_version(&self, version: ClusterVersion) {
-        self.set_node_version(version);
-        let mut groups = self.groups.lock();
-        let records = &mut groups.get_mut(&self.map.directory[0]).unwrap().memory.records;
-        let Some(Record::Registry(registry)) = records.get_mut(&Key::Registry) else { panic!("no registry") };
-        registry.cluster_version = version;
+    pub fn set_registry_unread(&self, is_unread: bool) {
+        *self.is_registry_unread.lock() = is_unread;
     }
 
     pub fn set_wall_ms(&self, wall_ms: u64) {
@@ -265,17 +242,17 @@ impl Groups {
         for (shard, mut memory) in snapshot {
             let group = groups.get_mut(&shard).unwrap();
             let is_repairing = match memory.get(&Key::Shard).unwrap() {
-                Some(Record::Shard(shard)) => incarnation::is_in_repair_window(&shard),
+                Some(Record::Shard(shard)) => recovered::is_in_repair_window(&shard),
                 _ => false,
             };
             for record in memory.records.values_mut() {
                 match record {
                     Record::Account(account) => {
-                        *account = incarnation::account(account.as_ref().clone(), is_repairing).into()
+                        *account = recovered::account(account.as_ref().clone(), is_repairing).into()
                     }
                     Record::Registry(registry) => registry.version += kindred_core::limits::INCARNATION_NUMBERS,
                     Record::Shard(shard) => {
-                        *shard = incarnation::shard(shard.clone());
+                        *shard = recovered::shard(shard.clone());
                         group.time_ms = shard.time_ms;
                     }
                     _ => {}
@@ -391,7 +368,7 @@ impl Groups {
                 timers
                     .into_iter()
                     .filter_map(|(_, timer)| match timer {
-                        kindred_core::state_machine::state::Timer::TicketDeadline(ticket) => Some(ticket),
+                        kindred_core::state::Timer::TicketDeadline(ticket) => Some(ticket),
                         _ => None,
                     })
                     .collect()
@@ -402,11 +379,6 @@ impl Groups {
 
     fn propose(&self, shard: ShardId, elapsed_ms: u64, commands: Vec<Invocation>) -> Vec<CommitResult> {
         let region = self.region_of(shard);
-        let is_compact = *self.cluster_version.lock() >= ClusterVersion::COMPACT_TICKETS
-            && self.features.lock().contains(&Feature::LinkingPolicies);
-        let is_version_4 = *self.cluster_version.lock() >= ClusterVersion::ACCESS_REVOCATION;
-        let is_version_5 = *self.cluster_version.lock() >= ClusterVersion::REMOVALS;
-        let records_events = *self.cluster_version.lock() >= ClusterVersion::EVENTS;
         let mut groups = self.groups.lock();
         let group = groups.get_mut(&shard).unwrap();
         group.index += 1;
@@ -415,13 +387,13 @@ impl Groups {
             wall_ms: self.wall_ms.load(Ordering::SeqCst),
             entropy: [7; 32],
             assigns_status_indexes: true,
-            is_compact,
-            event_retention_ms: if records_events { self.event_retention_ms.load(Ordering::SeqCst) } else { 0 },
+            is_compact: true,
+            event_retention_ms: self.event_retention_ms.load(Ordering::SeqCst),
             commands,
-            is_version_4,
-            is_version_5,
-            steady_wall_ms: if is_version_5 { self.wall_ms.load(Ordering::SeqCst) } else { 0 },
-            has_lock_events: is_version_4,
+            has_revocation_rules: true,
+            has_removal_rules: true,
+            steady_wall_ms: self.wall_ms.load(Ordering::SeqCst),
+            has_lock_events: true,
         };
         let applied = apply(&group.memory, &entry, group.index, region).unwrap();
         group.memory.write(&applied.changes);
@@ -750,16 +722,12 @@ impl ClusterView for MemoryShards {
     }
 
     fn cluster_version(&self) -> ClusterVersion {
-        *self.groups.cluster_version.lock()
-    }
-
-    fn has_feature(&self, feature: Feature) -> bool {
-        self.groups.features.lock().contains(&feature)
+        ClusterVersion::LATEST
     }
 
     fn registry(&self) -> Arc<Registry> {
         match self.groups.groups.lock()[&self.groups.map.directory[0]].memory.records.get(&Key::Registry) {
-            Some(Record::Registry(registry)) => Arc::new(registry.clone()),
+            Some(Record::Registry(registry)) if !*self.groups.is_registry_unread.lock() => Arc::new(registry.clone()),
             _ => Arc::default(),
         }
     }

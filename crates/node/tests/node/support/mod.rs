@@ -156,7 +156,6 @@ impl TestNode {
             replace_after: Duration::from_secs(600),
             split_above: None,
             probation: std::time::Duration::ZERO,
-            features: kindred_core::cluster::features::Feature::ALL.into(),
             snapshot_rate: 32 << 20,
             account_recovery_wait: None,
             reuses_deleted_ids: false,

@@ -7,10 +7,10 @@ use kindred_core::id::{ClaimId, PublicKey, RegionIndex, ShardId};
 use kindred_core::limits::INCARNATION_NUMBERS;
 use kindred_core::migration::account::MoveStep;
 use kindred_core::model::{Device, DirectoryEntry, DirectoryState, ForwardingRecord};
+use kindred_core::state::{AccountPayload, Key, Record};
 use kindred_core::state_machine::apply::apply;
 use kindred_core::state_machine::command::{Command, Invocation, Principal};
 use kindred_core::state_machine::memory::Memory;
-use kindred_core::state_machine::state::{AccountPayload, Key, Record};
 
 use super::support::{
     CLUSTER, Disk, HOME, METADATA, claim, claim_command, disk, entry, env, id, invocation, map, register_command,

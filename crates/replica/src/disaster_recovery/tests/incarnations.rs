@@ -3,7 +3,7 @@
 use kindred_core::cluster::registry::NodeState;
 use kindred_core::disaster_recovery::incarnation;
 use kindred_core::limits::INCARNATION_NUMBERS;
-use kindred_core::state_machine::state::{Key, Record};
+use kindred_core::state::{Key, Record};
 
 use super::support::{CLUSTER, HOME, METADATA, NODES, disk, id, map};
 use crate::disaster_recovery::{Incarnations, plan};

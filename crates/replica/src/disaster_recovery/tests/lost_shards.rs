@@ -6,10 +6,10 @@ use kindred_core::disaster_recovery::incarnation;
 use kindred_core::id::{RegionIndex, ShardId};
 use kindred_core::migration::slots::{SlotBatch, SlotMigrationStep};
 use kindred_core::model::{DirectoryState, ForwardingRecord};
+use kindred_core::state::{Key, Record};
 use kindred_core::state_machine::apply::apply;
 use kindred_core::state_machine::command::{Command, Principal};
 use kindred_core::state_machine::memory::Memory;
-use kindred_core::state_machine::state::{Key, Record};
 use kindred_store::engine::{Durability, Engine as _};
 use kindred_store::keys::MetaKey;
 
@@ -18,12 +18,6 @@ use crate::base::types::log_id;
 use crate::disaster_recovery::{inspect, latest_map, plan, recover_without};
 use crate::state::meta::put_meta;
 use crate::state::{AppliedMeta, FIRST_GENERATION};
-
-#[test]
-fn nothing_is_abandoned_at_the_first_cluster_version() {
-    let planned = plan(&[Disk::new(0).log(METADATA, 1, vec![]).inspect()], &map()).unwrap();
-    assert!(planned.check_abandoned(&[HOME]).unwrap_err().to_string().contains("at cluster version 1"));
-}
 
 #[test]
 fn slots_that_a_new_shard_never_received_must_be_named() {

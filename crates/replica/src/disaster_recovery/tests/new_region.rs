@@ -4,10 +4,10 @@ use kindred_core::cluster::new_region::{self, NewRegion};
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::id::{RegionIndex, ShardId};
 use kindred_core::migration::slots::SlotMigrationStep;
+use kindred_core::state::Key;
 use kindred_core::state_machine::apply::apply;
 use kindred_core::state_machine::command::{Command, Principal};
 use kindred_core::state_machine::memory::Memory;
-use kindred_core::state_machine::state::Key;
 
 use super::support::{Disk, METADATA, entry, env, invocation, register_command};
 use crate::disaster_recovery::{latest_map, recover};

@@ -37,7 +37,7 @@ fn each_shard_uses_the_most_up_to_date_log() {
 fn with_assignment(disk: &Disk) -> DataDirInfo {
     let mut info = disk.inspect();
     let voters = ["b", "c", "d"].map(String::from).to_vec();
-    info.registry.cluster_version = ClusterVersion::PARTIAL_PLACEMENT;
+    info.registry.cluster_version = ClusterVersion::PREVIOUS;
     info.registry.assignments.insert(HOME, Assignment { voters, joining: vec!["c".into()], ..Assignment::default() });
     info
 }

@@ -11,8 +11,8 @@ use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::env::{Clock, Entropy, Env};
 use kindred_core::id::{AccountId, ClaimId, ClusterId, PublicKey, RegionIndex, RequestId, ShardId};
 use kindred_core::model::{Account, Device, DirectoryEntry, DirectoryState};
+use kindred_core::state::{Key, Record, View as _};
 use kindred_core::state_machine::command::{Command, Entry, Invocation, Principal};
-use kindred_core::state_machine::state::{Key, Record, View as _};
 use kindred_store::codec::encode_entry as encode_data;
 use kindred_store::engine::{Column, Durability, Engine, Read, Write};
 use kindred_store::keys::{self, MetaKey};
@@ -109,8 +109,8 @@ pub(super) fn entry(index: u64, command: Invocation) -> Entry {
         is_compact: true,
         event_retention_ms: 0,
         commands: vec![command],
-        is_version_4: false,
-        is_version_5: false,
+        has_revocation_rules: false,
+        has_removal_rules: false,
         steady_wall_ms: 0,
         has_lock_events: false,
     }
@@ -178,7 +178,7 @@ impl Disk {
 
     /// Sets the cluster version at which shards can be abandoned.
     pub(super) fn upgraded(self) -> Self {
-        let registry = Registry { cluster_version: ClusterVersion::PARTIAL_PLACEMENT, ..Registry::default() };
+        let registry = Registry { cluster_version: ClusterVersion::PREVIOUS, ..Registry::default() };
         self.with_record(METADATA, Key::Registry, Record::Registry(registry))
     }
 

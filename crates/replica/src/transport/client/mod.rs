@@ -31,7 +31,7 @@ use crate::transport::frames::{
     Burst, FRAMES_QUEUED_MAX, Failure, Frame, Frames, Kind, MESSAGE_BYTES_MAX, PeerError, batch_frames,
 };
 use crate::transport::peer_clock::PeerClock;
-use crate::transport::reports::{LogPositions, PeerReport, Reports};
+use crate::transport::reports::{LogPositions, PeerReport, Reports, is_in_window};
 use crate::transport::round_trip::RoundTrip;
 
 /// Delay before a transport error is returned, because openraft retries at once and would spin.
@@ -434,6 +434,9 @@ impl PeerConnection {
         match hello {
             Ok(hello) if hello.name != self.name => Err(format!("the node at this address is named {}", hello.name)),
             _ if let Some(reason) = conflict.filter(|_| !is_refused || !frame.report.is_empty()) => Err(reason),
+            Ok(hello) if self.identity.is_rival(&hello) && !is_in_window(&report.info) => {
+                Err("the peer still serves an older cluster version; restart it with this node's binary".to_owned())
+            }
             Ok(hello) if self.identity.is_rival(&hello) => Err(format!(
                 "the peer was restored or recovered separately from this node. If each side has every shard, keep one \
                  and empty the data directories of the other. Only after a restore with --nodes, empty them all and \

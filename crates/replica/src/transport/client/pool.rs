@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_wire::net::Net;
 use kindred_wire::shards::NodeInfo;
 use kindred_wire::tasks::CriticalTasks;
@@ -114,24 +113,19 @@ impl PeerPool {
     }
 
     /// The shards that a peer leads, asked on a separate connection; empty if that connection is refused or closed.
-    /// `None` if the peer is silent, rejects this node, or is of the first release, which sends no report.
+    /// `None` if the peer is silent or rejects this node.
     pub(crate) async fn probe_led_shards(&self, name: &str) -> Option<BTreeSet<u32>> {
         let connection = self.get(name)?;
         let address = connection.lock().last_address.clone()?;
         let Some(response) = timeout(PROBE_TIMEOUT, connection.probe(self.net.clone(), &address)).await.ok()? else {
             return Some(BTreeSet::new());
         };
-        let has_report = response.failure() == Failure::None && !response.report.is_empty();
-        let report = PeerReport::decode(&response.report).filter(|_| has_report)?;
+        let report = PeerReport::decode(&response.report).filter(|_| response.failure() == Failure::None)?;
         Some(report.replicas.iter().filter(|replica| replica.is_leader).map(|replica| replica.shard).collect())
     }
 
     pub(crate) fn timings(&self) -> Timings {
         self.timings
-    }
-
-    pub(crate) fn cluster_version(&self) -> ClusterVersion {
-        self.reports.identity.cluster_version()
     }
 
     pub fn stop(&self) {

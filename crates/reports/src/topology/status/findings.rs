@@ -21,7 +21,6 @@ use crate::topology::{has_leader, named, pending_change, progress, region_progre
 pub(super) fn all(facts: &Facts<'_>, linking: Option<&Linking>) -> Vec<Finding> {
     if facts.topology.nodes.is_empty() {
         let (message, next_step) = match facts.status.topology {
-            // The first release reports nothing without a quorum.
             None => (
                 "the node that answered cannot read the metadata shard, and so reports no members",
                 "Start the other nodes. If they are lost permanently, see docs/how-to/disaster-recovery.md.",

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kindred_core::cluster::membership::VOTER_LAG_MAX;
 use kindred_core::cluster::settings::RESTORED_SINGLE_NODE;
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::disaster_recovery::incarnation;
 use kindred_core::limits::ARCHIVE_LAG_MS_MAX;
 use kindred_health::faults::{Fault, open_worst_first};
@@ -323,7 +322,6 @@ impl Node {
         let version = self.version.as_ref()?;
         Some(match &self.commit {
             Some(commit) => format!("{version} ({commit})"),
-            None if self.supported_version == Some(ClusterVersion::INITIAL.0) => format!("{version} (first release)"),
             None => version.clone(),
         })
     }

@@ -3,9 +3,8 @@
 use bytes::Bytes;
 use kindred_core::id::AccountId;
 use kindred_core::migration::account::MoveStep;
-use kindred_core::migration::history::{HistoryPiece, PieceSet};
 use kindred_core::model::{CompletedMove, FormerStatusIndex, ForwardingRecord, OutboundMove, Redirect};
-use kindred_core::state_machine::state::{AccountPayload, Key, Record};
+use kindred_core::state::{AccountPayload, HistoryPiece, Key, PieceSet, Record};
 
 use crate::codec::{Codec, Decoded, Malformed, decode_record, encode_record};
 use crate::{keys, proto as pb};

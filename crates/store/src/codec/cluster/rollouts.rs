@@ -1,9 +1,9 @@
 //! Linking policies, their rollouts, and incidents.
 
-use kindred_core::linking::terms::StepUp;
 use kindred_core::linking::{
     Event, EventKind, Incident, Linking, LinkingPolicy, LinkingStep, Plan, Rollout, RolloutAction, RolloutState, Stage,
 };
+use kindred_core::model::StepUp;
 
 use crate::proto::{PolicyStepUp, TicketStepUp};
 

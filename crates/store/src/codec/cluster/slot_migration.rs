@@ -3,11 +3,11 @@
 use kindred_core::account::event_log::EventPosition;
 use kindred_core::cluster::new_region::NewRegion;
 use kindred_core::cluster::shard_map::{RegionShards, ShardMap, SlotMigration, Stage};
+use kindred_core::cluster::slot_abort::Leftovers;
 use kindred_core::cluster::slots::Slots;
 use kindred_core::id::{ShardId, Slot};
-use kindred_core::migration::abort::Leftovers;
 use kindred_core::migration::slots::{SlotBatch, SlotMigrationStep};
-use kindred_core::state_machine::state::{Shard, SlotOwnership};
+use kindred_core::state::{Shard, SlotOwnership};
 
 use super::account_migration::{records_from_proto, records_to_proto};
 use crate::codec::{Codec, Decoded, Malformed};

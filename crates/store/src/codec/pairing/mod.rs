@@ -5,9 +5,9 @@ mod replies;
 
 use bytes::Bytes;
 use kindred_core::code::{AttachedCode, CodeIndex, CodeLookup, CodeState, Codes, MatchNumber};
-use kindred_core::linking::terms::{TicketTerms, Trial};
 use kindred_core::model::{
-    Approval, ApprovalKind, Method, Requester, RequesterContext, Scan, Ticket, TicketOutcome, TicketState,
+    Approval, ApprovalKind, Method, Requester, RequesterContext, Scan, Ticket, TicketOutcome, TicketState, TicketTerms,
+    Trial,
 };
 
 use self::receipt::packed_receipt;

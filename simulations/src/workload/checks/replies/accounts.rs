@@ -6,7 +6,7 @@ use kindred_check::{
 };
 use kindred_core::id::{RequestId, SessionId, unhex};
 use kindred_core::model::{self, Session};
-use kindred_core::state_machine::outcome::Outcome;
+use kindred_core::outcome::Outcome;
 use kindred_model::spec::{Account, Ended, Status, StoredReply};
 
 use super::past::{Past, When};

@@ -95,7 +95,7 @@ impl Listing {
 #[cfg(test)]
 mod tests {
     use kindred_core::id::ShardId;
-    use kindred_core::state_machine::state::Key;
+    use kindred_core::state::Key;
     use kindred_model::random::Cluster;
 
     use super::*;

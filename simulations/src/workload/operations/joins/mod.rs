@@ -23,9 +23,8 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::sleep;
 
 use super::side_account::{OLD_LOGIN_AGE, SideAccount, operator, side_driver};
-use super::version_gate::check_gated_by_version_3;
 use crate::workload::clients::Clients;
-use crate::workload::run_state::{Phase, Rollout};
+use crate::workload::run_state::Phase;
 use crate::workload::spec::WorkloadSpec;
 
 const RULE: &str = "join";
@@ -58,10 +57,10 @@ pub async fn run(clients: &Clients, spec: &WorkloadSpec) {
             let name = format!("{PREFIX}{task}.{number}");
             let home = rng.random_range(0..driver.regions.len());
             let recoveries = clients.run_state.disturbances.recoveries();
-            let has_phone = (task + number).is_multiple_of(2) && clients.run_state.rollout() == Rollout::Finalized;
+            let has_phone = (task + number).is_multiple_of(2);
             let account = match has_phone {
                 true => TestAccount::register(&driver, &name, home).await,
-                false => create_by_join(clients, &driver, &name, home).await,
+                false => create_by_join(&driver, &name, home).await,
             };
             if let Some(account) = account {
                 let account = SideAccount { clients, driver: &driver, account, rng: StdRng::from_rng(&mut rng) };
@@ -76,19 +75,17 @@ pub async fn run(clients: &Clients, spec: &WorkloadSpec) {
     }
 }
 
-async fn create_by_join(clients: &Clients, driver: &Arc<Driver>, name: &str, home: usize) -> Option<TestAccount> {
+async fn create_by_join(driver: &Arc<Driver>, name: &str, home: usize) -> Option<TestAccount> {
     let id = AccountId::new(name.as_bytes())?;
     let device = driver.device();
     let info = device_info("web", name);
     let options = JoinOptions::default().in_region(&driver.regions[home]);
     let request = request_id(&driver.env);
     let actor = Actor::new(format!("{name}/browser"));
-    let rollout = clients.run_state.rollout();
     let join = driver.retry(&actor, Route::write(home + 1), async |caller| {
         caller.client.clone().with_account_name(OWNER_NAME).join(&device, &id, &info, &options, request).await
     });
     let reply = Box::pin(join).await;
-    check_gated_by_version_3(&clients.run_state, "Join", rollout, &reply);
     let account = TestAccount::new(driver, name, home, reply.ok()?);
     account.add(account.primary());
     Some(account)

@@ -24,9 +24,8 @@ use tokio::time::sleep;
 
 pub use self::removals::VERIFIER_RULE;
 use super::side_account::{OLD_LOGIN_AGE, SideAccount, operator, side_driver};
-use super::version_gate::check_gated_by_version_3;
 use crate::workload::clients::Clients;
-use crate::workload::run_state::{Phase, Rollout};
+use crate::workload::run_state::Phase;
 use crate::workload::spec::WorkloadSpec;
 
 /// The rule about signing out and approving.
@@ -73,7 +72,7 @@ impl SideAccount<'_> {
                 let options = self.link_options();
                 self.account.link(&self.account.actor("phone"), &options).await;
             }
-            if self.rollout() == Rollout::Finalized && self.rng.random_bool(0.3) {
+            if self.rng.random_bool(0.3) {
                 Box::pin(self.change_password()).await?;
             }
             match self.rng.random_range(0..if reuses_deleted_ids { 4 } else { 3 }) {
@@ -88,7 +87,6 @@ impl SideAccount<'_> {
     async fn sign_out_and_log_in(&mut self) -> Option<()> {
         let old = self.account.primary();
         let companions = self.account.companions();
-        let rollout = self.rollout();
         let recoveries = self.recoveries();
         let end_companions = self.rng.random_bool(0.4);
         let is_operator = self.rng.random_bool(0.3);
@@ -97,7 +95,6 @@ impl SideAccount<'_> {
             false => caller.client.sign_out_primary(&old, end_companions, request).await,
         });
         let reply = sign_out.await;
-        check_gated_by_version_3(&self.clients.run_state, "SignOutPrimary", rollout, &reply);
         let ended = ended_sessions(&reply.ok()?.tombstones);
         self.expect(RULE, end_companions || ended == [old.session], "the sign-out did not end exactly the primary");
         self.account.remove(&ended);
@@ -111,10 +108,8 @@ impl SideAccount<'_> {
         for companion in &companions {
             self.expect_end(RULE, companion, end_companions.then_some(others)).await;
         }
-        if rollout == Rollout::Finalized || (is_operator && end_companions) {
-            let is_refused = self.start_recovery(&self.driver.device(), OLD_LOGIN_AGE).await.is_none();
-            self.expect(RULE, is_refused || self.recoveries() != recoveries, "a login has outlived the sign-out");
-        }
+        let is_refused = self.start_recovery(&self.driver.device(), OLD_LOGIN_AGE).await.is_none();
+        self.expect(RULE, is_refused || self.recoveries() != recoveries, "a login has outlived the sign-out");
         self.log_in_without_wait(recoveries).await
     }
 
@@ -142,13 +137,11 @@ impl SideAccount<'_> {
             self.expect(RULE, is_refused, "a companion has approved a new phone");
         }
         let is_operator = self.rng.random_bool(0.3);
-        let rollout = self.rollout();
         let approve = self.call(async |caller, request| match is_operator {
             true => operator(caller, &old.account, request).approve_recovery(&recovery).await,
             false => caller.client.approve_recovery(&old, &recovery, request).await,
         });
         let reply = approve.await;
-        check_gated_by_version_3(&self.clients.run_state, "ApproveRecovery", rollout, &reply);
         let is_approved = reply.ok()?;
         self.expect(RULE, is_approved || self.recoveries() != recoveries, "a pending recovery cannot be approved");
         is_approved.then_some(())?;
@@ -244,12 +237,10 @@ impl SideAccount<'_> {
     async fn register_again(&mut self) -> Option<LinkedDevice> {
         let driver = self.driver;
         let id = self.account.account.clone();
-        let rollout = self.rollout();
         let phone = driver.device();
         let info = device_info("phone", "next");
         let home = driver.regions.choose(&mut self.rng)?;
         let reply = self.call(async |caller, request| caller.register(&phone, &id, (&info, home), request).await).await;
-        check_gated_by_version_3(&self.clients.run_state, "Register of a deleted id", rollout, &reply);
         let is_taken = matches!(&reply, Reply::Refused(error) if error.reason() == Some(Reason::AccountExists));
         self.expect(REUSE_RULE, !is_taken, "the deleted id cannot be registered");
         let (primary, _) = reply.ok()?;

@@ -11,7 +11,6 @@ use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
 
 use super::{ACCESS_RULE, OLD_LOGIN_AGE, SideAccount, operator};
-use crate::workload::run_state::Rollout;
 
 impl SideAccount<'_> {
     /// A thief's recovery is pending when the owner changes the password.
@@ -56,7 +55,6 @@ impl SideAccount<'_> {
 
     /// Returns the sessions that have ended.
     pub(super) async fn revoke(&mut self, id: &AccountId, end_companions: bool) -> Option<Vec<SessionId>> {
-        (self.rollout() == Rollout::Finalized).then_some(())?;
         let reply = self.call(async |it, request| operator(it, id, request).revoke_access(end_companions).await).await;
         Some(ended_sessions(&reply.ok()?.tombstones))
     }

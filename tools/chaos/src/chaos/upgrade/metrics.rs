@@ -21,9 +21,6 @@ impl Counters {
             let value = text.lines().find_map(|line| line.strip_prefix(&prefix)?.parse::<u64>().ok());
             value.with_context(|| format!("node {} does not export {}", node.name, prefix.trim_end()))
         };
-        // Release 0.1.0 has no checksums, and exports a counter only once it is above zero.
-        let is_first_release = counter("checksum_comparisons").is_err();
-        let counter = |name| counter(name).or_else(|error| if is_first_release { Ok(0) } else { Err(error) });
         Ok(Self {
             checksum_comparisons: counter("checksum_comparisons")?,
             checksum_mismatches: counter("checksum_mismatches")?,

@@ -1,26 +1,26 @@
 //! `kindred chaos upgrade`: upgrades a cluster node by node under load, rolls it back, upgrades it again and finalizes.
 //!
 //! ```text
-//!  rollout ──restarts with either binary──► three node processes ◄──calls── workload, old_cli
+//!  rollout ──restarts with either binary──► node processes ◄────────calls── workload
 //!     └──reads──► metrics                                                └──history──► kindred-check ──► outcome
 //! ```
 
 mod cli;
 mod metrics;
-mod old_cli;
+mod origin;
 mod outcome;
 mod rollout;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kindred_launcher::cluster::Topology;
+use kindred_launcher::cluster::{Layout, Topology};
 use kindred_process::output::Exit;
 use kindred_process::server_binary;
 use kindred_recorder::driver::Timing;
 
 use self::cli::Cli;
-use self::old_cli::OldCli;
+use self::origin::Origin;
 use self::outcome::{Outcome, RunRecord};
 use self::rollout::Rollout;
 use super::final_checks::verify_after_power_loss;
@@ -36,9 +36,12 @@ const TIMEOUT: Duration = Duration::from_secs(1_800);
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// The `kindred` binary of the earlier release.
+    /// The `kindred` binary of the last release.
     #[arg(long, value_name = "BINARY")]
     from: PathBuf,
+    /// Use five nodes that began with this `kindred` binary of release 0.1.0, instead of three of a new cluster.
+    #[arg(long, value_name = "BINARY")]
+    began_with: Option<PathBuf>,
     /// Seed for the clients' choices. Timing is not reproducible.
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -47,37 +50,51 @@ pub(super) struct Args {
 }
 
 pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
-    let old = std::path::absolute(&args.from)?;
-    if !old.is_file() {
-        let path = args.from.display();
-        return Err(Exit::usage(format!(
-            "--from {path}: no such file; `make upgrade-test` builds the earlier release"
-        )));
-    }
+    let old = binary("--from", &args.from)?;
+    let first = args.began_with.as_ref().map(|path| binary("--began-with", path)).transpose()?;
     let mut run = Run::new(&args.run, "kindred-upgrade-")?;
     run.binary = Some(old.clone());
     let mut record = RunRecord::default();
-    record.error = supervise(TIMEOUT, run_rollout(&run, &old, args.seed, &mut record)).await?;
+    record.error = supervise(TIMEOUT, run_rollout(&run, &old, first.as_deref(), args.seed, &mut record)).await?;
     record.report.close(&run, record.error.is_some());
     let outcome = Outcome::new(record, &kindred_check::read_file(&run.history)?);
     run.conclude(&outcome, Outcome::table, outcome.failure())
 }
 
-async fn run_rollout(run: &Run<'_>, old: &Path, seed: u64, record: &mut RunRecord) -> anyhow::Result<()> {
-    eprintln!("starting three nodes of the earlier release");
+fn binary(flag: &str, path: &Path) -> anyhow::Result<PathBuf> {
+    if !path.is_file() {
+        let path = path.display();
+        return Err(Exit::usage(format!(
+            "{flag} {path}: no such file; `make upgrade-test` builds the earlier releases"
+        )));
+    }
+    Ok(std::path::absolute(path)?)
+}
+
+async fn run_rollout(
+    run: &Run<'_>,
+    old: &Path,
+    first: Option<&Path>,
+    seed: u64,
+    record: &mut RunRecord,
+) -> anyhow::Result<()> {
+    eprintln!("starting the nodes of the last release");
+    let layout = if first.is_some() { Layout::OneRegion { nodes: 5, started: 5 } } else { Layout::ThreeRegions };
     // With the default snapshot interval every replica applies every entry itself, so that equal checksums show that
     // both releases compute the same state.
-    let (mut cluster, failpoints, harness) = run.start(Topology::Loopback, None, Timing::DEFAULT).await?;
-    let world = World::new(harness)?;
+    let mut cluster = run.start_cluster(layout, 1, Topology::Loopback, None).await?;
     let old = Cli::new(old, &cluster);
     let new = Cli::new(&server_binary()?, &cluster);
-    let old_cli = OldCli::new(&old, &world)?;
+    if let Some(first) = first {
+        Origin { cluster: &mut cluster, first, old: &old, new: &new }.run().await?;
+    }
+    let (failpoints, harness) = run.connect(&cluster, layout, 1, Timing::DEFAULT).await?;
+    let world = World::new(harness)?;
     let mut injector = Injector::new(&world, &mut cluster, failpoints, seed);
     let mut follower = edge::follower(&world);
     let rollout = async {
-        let rollout = Rollout { injector: &mut injector, old: &old, new: &new, old_cli: &old_cli, record };
-        let rollout = async { rollout.run().await.map(|()| world.end()) };
-        let result = tokio::try_join!(rollout, old_cli.run());
+        let rollout = Rollout { injector: &mut injector, old: &old, new: &new, record };
+        let result = rollout.run().await;
         world.end();
         result
     };
@@ -87,7 +104,6 @@ async fn run_rollout(run: &Run<'_>, old: &Path, seed: u64, record: &mut RunRecor
         rolled_out?;
         eprintln!("verifying {} sessions after a power loss", world.session_count());
         verify_after_power_loss(&mut injector).await?;
-        old_cli.audit().await?;
         metrics::collect(&injector.cluster.nodes, &mut record.counters).await
     };
     let verified = edge::while_following(&mut follower, verify).await;

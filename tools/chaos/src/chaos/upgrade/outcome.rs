@@ -14,7 +14,6 @@ pub(super) struct Phase {
     pub(super) name: String,
     /// Sessions that the recorded workload created.
     pub(super) sessions: usize,
-    pub(super) cli_rounds: usize,
     pub(super) duration_ms: u64,
 }
 
@@ -49,7 +48,6 @@ impl Outcome {
             (checks.durable_after_power_loss != Some(true), "not every session was confirmed after the power loss"),
             (2 * checks.links_completed < checks.links_attempted, "fewer than half of the links were completed"),
             (record.counters.checksum_comparisons == 0, "no state checksum was compared"),
-            (record.counters.snapshots_installed > 0, "a snapshot replaced state that checksums should have compared"),
         ];
         vacuous.extend(gaps.into_iter().filter(|(is_gap, _)| *is_gap).map(|(_, text)| text.to_owned()));
         record.report = record.report.with_checks(checks);
@@ -76,14 +74,9 @@ impl Outcome {
 
     pub(super) fn table(&self) -> String {
         let RunRecord { phases, report, counters, .. } = &self.record;
-        let mut rows = table(&["phase", "sessions", "rounds of the earlier CLI", "took"]);
-        for Phase { name, sessions, cli_rounds, duration_ms } in phases {
-            rows.add_row([
-                name.clone(),
-                sessions.to_string(),
-                cli_rounds.to_string(),
-                format!("{} s", duration_ms / 1000),
-            ]);
+        let mut rows = table(&["phase", "sessions", "took"]);
+        for Phase { name, sessions, duration_ms } in phases {
+            rows.add_row([name.clone(), sessions.to_string(), format!("{} s", duration_ms / 1000)]);
         }
         let mut totals = vec![
             ("links completed", format!("{} of {}", report.links_completed, report.links_attempted)),
@@ -108,7 +101,6 @@ mod tests {
         let none = Counters::default();
         assert_eq!(failure(Counters { checksum_mismatches: 1, ..none }), "checksum mismatches: 1");
         assert_eq!(failure(Counters { replicas_rebuilt: 2, ..none }), "replicas rebuilt: 2");
-        assert!(failure(Counters { snapshots_installed: 1, ..none }).contains("a snapshot replaced state"));
         for gap in ["no state checksum was compared", "no answer to approve"] {
             assert!(failure(none).contains(gap), "{gap}");
         }

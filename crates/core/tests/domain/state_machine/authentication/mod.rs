@@ -9,13 +9,14 @@ use kindred_core::account::permissions::{self, Action};
 use kindred_core::cluster::registry::{DesiredState, RegistryStep};
 use kindred_core::crypto::canonical::{DeviceProof, approval_bytes, proof_bytes};
 use kindred_core::crypto::nonce::{NONCE_LEN, nonce};
-use kindred_core::crypto::request_hash;
 use kindred_core::id::{AccountRecoveryId, ClusterId, Digest};
 use kindred_core::limits;
+use kindred_core::outcome::CommitResult;
+use kindred_core::request_hash;
 use kindred_core::state_machine::authenticate::{AuthenticationContext, authenticate};
 use kindred_core::state_machine::command::{Decision, Submission};
-use kindred_core::state_machine::outcome::CommitResult;
 use kindred_core::state_machine::query::window;
+use kindred_core::state_machine::signed_request;
 
 const OPENED_BY: u64 = 1;
 
@@ -153,7 +154,7 @@ fn signed(
     command: Command,
     reference: Option<Vec<u8>>,
 ) -> Submission {
-    let (method, hash) = request_hash::of_command(&command, reference.as_deref()).unwrap();
+    let (method, hash) = signed_request::of_command(&command, reference.as_deref()).unwrap();
     let (account, session) = session.map_or((None, None), |(account, id)| (Some(account.clone()), Some(id)));
     let auth_epoch = u64::from(session.is_some());
     let nonce = nonce(&TICKET_KEY, SHARD, 0).to_vec();
@@ -166,7 +167,7 @@ fn signed(
 
 /// Adds the proof of possession for the command's new key.
 fn with_possession(mut submission: Submission, by: u8) -> Submission {
-    let (method, hash) = request_hash::of_command(&submission.envelope.command, None).unwrap();
+    let (method, hash) = signed_request::of_command(&submission.envelope.command, None).unwrap();
     let proof = DeviceProof { session: None, auth_epoch: 0, ..submission.proof.clone().unwrap() };
     submission.possession = Some(resigned(by, &CLUSTER, method, proof, &hash));
     submission
@@ -460,7 +461,7 @@ fn operator_is_authenticated_only_for_operator_actions() {
     all.push(("revoke", Fixture::new(), signed(1, None, request(71), register(), None)));
     all.last_mut().unwrap().2.envelope.command = revoke;
     for (name, fixture, submission) in all {
-        let action = Action::of(&submission.envelope.command);
+        let action = submission.envelope.command.properties().action;
         let mut by_operator = Submission { proof: None, ..submission.clone() };
         by_operator.envelope.principal = operator();
         match permissions::is_for_operators(action) {
@@ -479,7 +480,7 @@ fn operator_is_authenticated_only_for_operator_actions() {
 fn authentication_follows_the_permission_table() {
     use permissions::{ActorKind, Rule, Target};
     let fixture = Fixture::new();
-    let bundle = kindred_core::account::bundle::Bundle {
+    let bundle = kindred_core::migration::bundle::Bundle {
         account: fixture.shard.account(&fixture.id),
         tombstones: Vec::new(),
         stubs: Vec::new(),
@@ -501,7 +502,7 @@ fn authentication_follows_the_permission_table() {
         (Action::Bookkeeping, unsigned(Principal::Key(public_key(2)), Command::Tick)),
     ];
     for (action, original) in rows {
-        assert_eq!(Action::of(&original.envelope.command), action);
+        assert_eq!(original.envelope.command.properties().action, action);
         for actor in [ActorKind::Primary, ActorKind::Key, ActorKind::Operator, ActorKind::Cluster] {
             let claims = |principal| Submission {
                 reference: original.reference.clone(),

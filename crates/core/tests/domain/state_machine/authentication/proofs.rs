@@ -1,5 +1,7 @@
 //! A correct proof or approval passes; a tampered, stale or replayed one fails.
 
+use kindred_core::state_machine::signed_request::of_command;
+
 use super::*;
 
 #[test]
@@ -44,8 +46,7 @@ fn tampered_proof_is_rejected() {
 #[test]
 fn proof_for_other_key_cluster_or_method_is_rejected() {
     for (name, fixture, submission) in valid_submissions() {
-        let (method, hash) =
-            request_hash::of_command(&submission.envelope.command, submission.reference.as_deref()).unwrap();
+        let (method, hash) = of_command(&submission.envelope.command, submission.reference.as_deref()).unwrap();
         let proof = submission.proof.clone().unwrap();
         let own = signer(name);
         for (what, proof) in [
@@ -193,7 +194,7 @@ fn tampered_approval_is_rejected() {
 
 fn with_nonce(submission: &Submission, by: u8, nonce: &[u8]) -> Submission {
     let mut again = submission.clone();
-    let (method, hash) = request_hash::of_command(&again.envelope.command, again.reference.as_deref()).unwrap();
+    let (method, hash) = of_command(&again.envelope.command, again.reference.as_deref()).unwrap();
     let renewed = |proof: &mut DeviceProof, by| {
         let bare = DeviceProof { nonce: nonce.to_vec(), ..proof.clone() };
         *proof = resigned(by, &CLUSTER, method, bare, &hash);
@@ -270,7 +271,7 @@ fn replayed_request_never_runs_twice() {
 fn new_key_needs_proof_of_possession() {
     for (name, fixture, submission) in valid_manage_submissions().into_iter().filter(|(_, _, s)| s.possession.is_some())
     {
-        let (method, hash) = request_hash::of_command(&submission.envelope.command, None).unwrap();
+        let (method, hash) = of_command(&submission.envelope.command, None).unwrap();
         let good = submission.possession.clone().unwrap();
         let other = |proof: DeviceProof| Some(resigned(4, &CLUSTER, method, proof, &hash));
         for possession in [

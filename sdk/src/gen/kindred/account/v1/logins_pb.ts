@@ -166,7 +166,7 @@ export const SetNameReplySchema: GenMessage<SetNameReply> = /*@__PURE__*/
   messageDesc(file_kindred_account_v1_logins, 3);
 
 /**
- * Any node answers any call. Both need cluster version 4.
+ * Any node answers any call.
  *
  * @generated from service kindred.account.v1.Logins
  */

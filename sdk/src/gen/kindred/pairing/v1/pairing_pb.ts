@@ -84,7 +84,7 @@ export type OpenTicketRequest = Message<"kindred.pairing.v1.OpenTicketRequest"> 
 
   /**
    * CODE only: id of the account to link to, at most 64 bytes. An account can have any number of open codes. If it is
-   * empty, the first account to type the code gets the ticket, which needs cluster version 4.
+   * empty, the first account to type the code gets the ticket.
    *
    * @generated from field: bytes account = 61;
    */

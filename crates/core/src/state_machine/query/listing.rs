@@ -4,7 +4,7 @@ use crate::cluster::slots::Slots;
 use crate::id::AccountId;
 use crate::limits::ACCOUNTS_SCANNED_MAX;
 use crate::model::{Account, Role};
-use crate::state_machine::state::{ReadError, Shard, View};
+use crate::state::{ReadError, Shard, View};
 
 /// Which accounts to list.
 #[derive(Clone, Debug, PartialEq, Eq)]

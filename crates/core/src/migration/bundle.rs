@@ -17,18 +17,15 @@ use crate::cluster::version::ClusterVersion;
 use crate::crypto::canonical::Canonical;
 use crate::disaster_recovery::incarnation::is_complete_sequence;
 use crate::id::{AccountId, ClaimId, Digest, RegionIndex, RequestId, SessionId, TicketId};
+use crate::invariants::check_account;
 use crate::limits::{
     ACCOUNT_ID_BYTES_MAX, ACCOUNTS_SCANNED_MAX, BUNDLE_BYTES_MAX, BUNDLE_RECORDS_MAX, COMPANION_LIMIT_DEFAULT,
     COMPANION_LIMIT_MAX, COMPANION_LIMIT_MIN, COUNTER_MAX, EXPORT_ACCOUNTS_MAX, INCARNATION_NUMBERS, QUARANTINE_MS,
     SESSION_LIFETIME_MS_MAX, TICKET_KEPT_MS,
 };
-use crate::migration::history::{HistoryPiece, PieceSet};
 use crate::migration::time_rebase::TimeRebase;
-use crate::model::{
-    Account, Deletion, EndReason, Receipt, Role, Session, Stub, TicketOutcome, Tombstone, oversized_field,
-};
-use crate::state_machine::invariants::check_account;
-use crate::state_machine::state::{Key, ReadError, Record, Shard, View, record};
+use crate::model::{Account, Deletion, Receipt, Role, Session, Stub, TicketOutcome, Tombstone, oversized_field};
+use crate::state::{HistoryPiece, Key, PieceSet, ReadError, Record, Shard, View, record};
 
 /// A snapshot of one account.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,7 +35,7 @@ pub struct Bundle {
     pub tombstones: Vec<Tombstone>,
     /// The account's stubs, ordered by seq.
     pub stubs: Vec<Stub>,
-    /// Sorted key index entries ([`crate::state_machine::state::key_hash`]) that point to stubs. Those that point to
+    /// Sorted key index entries ([`crate::state::key_hash`]) that point to stubs. Those that point to
     /// tombstones can be derived.
     pub key_hashes: Vec<(Digest, SessionId)>,
     /// Retained receipts of linked tickets, ordered by ticket id.
@@ -312,24 +309,15 @@ impl Bundle {
         self.account.claim.deleted_version().filter(|deleted| *deleted < self.account.set_version)
     }
 
-    /// The cluster version that can store the bundle, apart from its P-256 keys.
+    /// The cluster version that can store the bundle.
     pub fn required_version(&self) -> ClusterVersion {
-        let mut reasons = self.tombstones.iter().map(|it| it.reason).chain(self.stubs.iter().map(|it| it.reason));
         // An earlier version would drop these, except for a sign-out that it finds in the tombstones.
         let has_void_logins = self.account.logins_revoked_wall_ms > 0
             || self.account.signed_out_wall_ms > latest_sign_out(&self.tombstones).unwrap_or(0);
         if self.pieces.is_some() || has_void_logins || self.kept_generation().is_some() {
             ClusterVersion::WHOLE_ACCOUNTS
-        } else if !self.account.name.is_empty() {
-            ClusterVersion::ACCOUNT_NAMES
-        } else if self.sessions().any(|session| session.joined) {
-            ClusterVersion::JOIN
-        } else if self.sessions().any(|session| session.lifetime_ms > 0 || session.expires_at_ms > 0)
-            || reasons.any(|reason| reason == EndReason::SessionExpired)
-        {
-            ClusterVersion::SESSION_LIFETIMES
         } else {
-            ClusterVersion::INITIAL
+            ClusterVersion::PREVIOUS
         }
     }
 

@@ -1,5 +1,7 @@
 //! The records of a shard and the view through which `apply` reads them.
 
+pub mod recovered;
+
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -14,16 +16,12 @@ use crate::crypto::region_keys::RegionKeys;
 use crate::handoff::Handoff;
 use crate::id::{AccountId, Digest, PublicKey, RegionIndex, RequestId, SessionId, ShardId, Slot, TicketId};
 use crate::limits::{CHANGES_KEPT, TIMERS_PASSED_MAX};
-use crate::migration::history::{HistoryPiece, PieceSet};
 use crate::model::{
     Account, Deletion, DirectoryEntry, ForwardingRecord, RevocationBatch, SetChange, Stub, Ticket, TicketOutcome,
     Tombstone, is_blocked,
 };
 use crate::mutant;
-use crate::state_machine::outcome::{Aggregate, IdempotencyRecord, OutboxItem, Reply};
-
-/// Timers that are due from this time on run on the wall clock. It is in 2004, and no shard gets 34 years old.
-pub const WALL_TIMERS_FROM_MS: u64 = 1 << 40;
+use crate::outcome::{IdempotencyRecord, OutboxItem};
 
 /// Key of a record within a shard. The order of the variants is the order on disk.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -429,23 +427,6 @@ pub fn due_timers(
 /// One write of an apply; `None` deletes.
 pub type Change = (Key, Option<Record>);
 
-/// Result of applying one entry.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ApplyResult {
-    /// Writes in key order, one per key. Must be committed atomically with the applied index.
-    pub changes: Vec<Change>,
-    /// One reply per command, in order, with the log index that produced it (an earlier one for a retry).
-    pub replies: Vec<(Reply, u64)>,
-    /// The accounts, tickets and feeds whose watchers must be notified.
-    pub touched: Vec<Aggregate>,
-    /// Shard time after the entry.
-    pub time_ms: u64,
-    /// True if the outbox gained items.
-    pub effects: bool,
-    /// What the entry did, for pairing health.
-    pub events: Vec<super::events::Event>,
-}
-
 /// The slots that a shard serves. A shard that has no such record serves its initial slots, and is sent no others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlotOwnership {
@@ -532,4 +513,26 @@ pub struct AccountPayload {
     pub records: Vec<(Key, Record)>,
     /// The staged pieces that hold those records which `records` lacks.
     pub pieces: Option<PieceSet>,
+}
+
+/// Names the pieces of one copy of a history. They are numbered from 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PieceSet {
+    /// Differs between copies, so that a late piece of one attempt cannot replace that of another.
+    pub id: Digest,
+    pub count: u32,
+}
+
+/// Some of an account's records.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HistoryPiece {
+    pub account: AccountId,
+    /// The id of its [`PieceSet`].
+    pub set: Digest,
+    pub number: u32,
+    /// The source's shard time, which the records' timestamps are relative to, also while the piece is staged.
+    pub time_ms: u64,
+    /// The source's idle clock ([`crate::account::activity`]) at the same instant.
+    pub idle_ms: u64,
+    pub records: Vec<(Key, Record)>,
 }

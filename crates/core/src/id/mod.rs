@@ -1,12 +1,15 @@
 //! Identifiers. All implement `Ord`, so that maps keyed by them iterate deterministically.
 
+mod public_key;
+
 use std::cmp::Ordering;
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use crate::crypto::canonical::sha256;
-pub use crate::crypto::device_key::{KeyType, PublicKey};
+use ring::digest;
+
+pub use self::public_key::{KeyType, PublicKey};
 
 /// Encodes bytes as lower-case hexadecimal.
 pub fn hex(bytes: &[u8]) -> String {
@@ -89,15 +92,6 @@ bytes_id!(
     /// A Kindred cluster. Generated randomly at bootstrap.
     ClusterId, 16
 );
-
-/// The name of [`PublicKey`] in release 0.1.0.
-pub type DeviceKey = PublicKey;
-
-/// [`PublicKey::ed25519`], spelled as in release 0.1.0, where a device key was a tuple of 32 bytes.
-#[expect(non_snake_case)]
-pub const fn DeviceKey(bytes: [u8; 32]) -> PublicKey {
-    PublicKey::ed25519(bytes)
-}
 
 impl TicketId {
     /// Derives the id deterministically, so that a device that retries Open gets the same ticket.
@@ -244,6 +238,20 @@ impl fmt::Display for ShardId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.0)
     }
+}
+
+/// SHA-256 over the concatenation of `parts`. Unlike sha2, ring has vector code for CPUs without SHA extensions.
+pub fn sha256(parts: &[&[u8]]) -> Digest {
+    let mut hash = digest::Context::new(&digest::SHA256);
+    for part in parts {
+        hash.update(part);
+    }
+    to_digest(hash.finish())
+}
+
+pub(crate) fn to_digest(output: impl AsRef<[u8]>) -> Digest {
+    let Ok(bytes) = output.as_ref().try_into() else { unreachable!("SHA-256 has 32 bytes") };
+    Digest(bytes)
 }
 
 #[cfg(test)]

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use super::Handoff;
+use crate::handoff::Handoff;
 use crate::id::{AccountId, SessionId};
 use crate::model::Account;
+use crate::state::{Key, ReadError, Record, Shard, View, record};
 use crate::state_machine::query::Answer;
-use crate::state_machine::state::{Key, ReadError, Record, Shard, View, record};
 
 /// Which of an account's handoffs to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

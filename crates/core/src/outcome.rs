@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use crate::account::account_recovery::AccountRecovery;
 use crate::code::CodeLookup;
 use crate::id::{AccountId, ClaimId, Digest, RegionIndex, SessionId, ShardId, TicketId};
-use crate::model::{DirectoryEntry, Receipt, Rejection, Requester, Session, Stub, Ticket, TicketOutcome, Tombstone};
+use crate::model::{
+    AccountRecovery, DirectoryEntry, Receipt, Rejection, Requester, Session, Stub, Ticket, TicketOutcome, Tombstone,
+};
 
 /// Result of a successful command.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,31 +1,35 @@
 //! Queries and their answers, which are pure functions of a [`View`].
 
+mod events;
+pub mod handoffs;
+pub mod listing;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::account::bundle::{ExportPage, export_head, export_page};
 use crate::account::event_log::{self, EventPage, EventsFrom, HeldEvent, Webhooks};
-use crate::account::listing::{self, AccountPage, Selection};
 use crate::account::suspension::Suspension;
 use crate::cluster::registry::Registry;
 use crate::cluster::shard_map::ShardMap;
 use crate::code::{AttachedCode, CodeState};
 use crate::crypto::region_keys::RegionKeys;
 use crate::crypto::ticket_keys::TicketKeys;
-use crate::handoff::query::{HandoffsAnswer, Selector};
 use crate::id::{AccountId, Digest, PublicKey, RegionKeyId, RequestId, SessionId, ShardId, Signature, Slot, TicketId};
 use crate::limits::{
     ACCOUNTS_SCANNED_MAX, HELD_EVENTS_PAGE_MAX, REF_WINDOW_FIRST_MS, REF_WINDOW_MS, REVOCATIONS_SEEN_MAX,
     SESSIONS_PER_QUERY_MAX,
 };
 use crate::migration::account::redirect_for;
-use crate::migration::history::{HistoryPiece, read_for_export};
+use crate::migration::bundle::{ExportPage, export_head, export_page};
+use crate::migration::history::read_for_export;
 use crate::model::{
     Account, Deletion, DirectoryEntry, DirectoryState, Method, Redirect, Requester, RevocationBatch, SetChange,
     SharedSession, Stub, Ticket, TicketOutcome, Tombstone,
 };
 use crate::reconcile::{ClientView, Verdict, compare};
-use crate::state_machine::state::{Key, ReadError, Record, Shard, View, changes, record};
+use crate::state::{HistoryPiece, Key, ReadError, Record, Shard, View, changes, record};
+use crate::state_machine::query::handoffs::{HandoffsAnswer, Selector};
+use crate::state_machine::query::listing::{AccountPage, Selection};
 
 /// Answers `query`. `now_ms` is the replica's estimate of shard time; `keys` are the ticket keys of the shard's region.
 pub fn answer(view: &dyn View, keys: &TicketKeys, now_ms: u64, query: &Query) -> Result<Answer, ReadError> {
@@ -94,7 +98,7 @@ pub fn answer(view: &dyn View, keys: &TicketKeys, now_ms: u64, query: &Query) ->
         Query::RegionKeys => Answer::RegionKeys(record!(RegionKeys, view.get(&Key::RegionKeys)?).unwrap_or_default()),
         Query::Map => Answer::Map(ShardMap::of(view)?.map(Box::new)),
         Query::Revoked(after) => revocations_after(view, *after)?,
-        Query::Events(from) => Answer::Events(event_log::page(view, &shard, *from)?),
+        Query::Events(from) => Answer::Events(events::page(view, &shard, *from)?),
         Query::Webhooks => Answer::Webhooks(record!(Webhooks, view.get(&Key::Webhooks)?).unwrap_or_default()),
         Query::HeldEvents(name, after) => {
             Answer::HeldEvents(view.held_events(event_log::endpoint_digest(name), *after, HELD_EVENTS_PAGE_MAX)?)
@@ -115,7 +119,7 @@ pub fn answer(view: &dyn View, keys: &TicketKeys, now_ms: u64, query: &Query) ->
         Query::Suspensions(id) => {
             Answer::Suspensions(record!(Suspensions, view.get(&Key::Suspensions(id.clone()))?).unwrap_or_default())
         }
-        Query::Handoffs(id, selector) => crate::handoff::query::answer(view, &shard, id, *selector)?,
+        Query::Handoffs(id, selector) => crate::state_machine::query::handoffs::answer(view, &shard, id, *selector)?,
         // The leader handles Sign outside the state machine.
         Query::Sign { .. } => Answer::Signed(None),
         Query::Code(id) => {
@@ -264,7 +268,7 @@ pub enum Query {
     Directory(AccountId),
     /// A ticket's outcome, as recorded in the account's shard.
     Outcome(AccountId, TicketId),
-    /// Whether the account has a stored reply for this request id. Needs cluster version 2.
+    /// Whether the account has a stored reply for this request id.
     HasReply(AccountId, RequestId),
     /// Checks whether a nonce is fresh. The id must be that of the queried shard.
     Nonce(ShardId, Vec<u8>),
@@ -272,7 +276,7 @@ pub enum Query {
     Code(AccountId),
     /// The ticket of the account's code with this lookup digest. Answered even if the account has migrated away.
     CodeIndex(AccountId, Digest),
-    /// The ticket of a code that names no account. Returns [`Answer::CodeIndex`]. Needs cluster version 4.
+    /// The ticket of a code that names no account. Returns [`Answer::CodeIndex`].
     UnboundCode(Slot, Digest),
     /// A page of accounts in id order, starting after the given id.
     Export(Option<AccountId>),
@@ -282,18 +286,16 @@ pub enum Query {
     /// The next records of an account's history after this key. Returns [`Answer::Account`] if there is no such
     /// account. Needs cluster version 5.
     History(AccountId, Option<Key>),
-    /// A page of account summaries in id order. Needs cluster version 2.
+    /// A page of account summaries in id order.
     ListAccounts(Selection),
     /// Compares a client's view with the session set.
     Reconcile(AccountId, ClientView),
     RegionKeys,
     /// Revocations after this log index.
     Revoked(u64),
-    /// Needs cluster version 3.
     Events(EventsFrom),
-    /// Needs cluster version 3.
     Webhooks,
-    /// A page of an endpoint's held events, after this number. Needs cluster version 4.
+    /// A page of an endpoint's held events, after this number.
     HeldEvents(String, u64),
     Registry,
     /// Searches one page of accounts, starting after the given id, for these live sessions.
