@@ -193,6 +193,9 @@ async fn unequal_logs_are_recovered() {
         };
         let plan: serde_json::Value = serde_json::from_slice(&recover(&[]).stdout).unwrap();
         json_output(&recover(&["--accept-loss", plan["cluster"].as_str().unwrap()]));
+        for region in ["amsterdam", "boston"] {
+            std::fs::remove_dir_all(fixtures.path(&format!("cluster/{region}-0/data"))).unwrap();
+        }
     })
     .await;
 }

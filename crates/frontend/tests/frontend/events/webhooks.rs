@@ -341,7 +341,7 @@ async fn fault_ends_when_every_node_has_lost_its_record() {
     f.refuse_approvals().await;
     f.await_fault(false).await;
     let task = f.start("a", &pager);
-    f.pass(6).await;
+    f.pass(28).await;
     assert_eq!(pager.take_types(), ["fault.started"]);
 
     task.abort();
