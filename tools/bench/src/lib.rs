@@ -47,10 +47,28 @@ enum Command {
     Compare(calls::CompareArgs),
     /// Measure what connected devices cost behind the public gateway, and how soon they learn of an unlink.
     Fleet(fleet::Args),
+    /// Same as `fleet --only gateway-storm`.
+    Overload(FleetFlags),
+    /// Same as `fleet --only idle`.
+    Idle(FleetFlags),
     /// Measure the disk, memory and CPU time that a number of accounts needs on clusters of several sizes.
     Scale(scale::Args),
     /// Save and restore a backup, compare every account, and measure the cost of the log archive.
     Backup(backup::Args),
+}
+
+#[derive(Debug, clap::Args)]
+struct FleetFlags {
+    /// Further flags of `fleet`.
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    flags: Vec<String>,
+}
+
+impl FleetFlags {
+    fn with_phase(&self, phase: &str) -> Args {
+        let preset = ["bench", "fleet", "--only", phase].into_iter();
+        kindred_process::output::parse_args_from(preset.chain(self.flags.iter().map(String::as_str)).map(Into::into))
+    }
 }
 
 pub fn main() -> std::process::ExitCode {
@@ -62,6 +80,8 @@ async fn run(args: Args) -> anyhow::Result<()> {
         None => Box::new(args.calls.plan()),
         Some(Command::Compare(compare)) => Box::new(compare.plan()),
         Some(Command::Fleet(fleet)) => Box::new(fleet),
+        Some(Command::Overload(flags)) => return Box::pin(run(flags.with_phase("gateway-storm"))).await,
+        Some(Command::Idle(flags)) => return Box::pin(run(flags.with_phase("idle"))).await,
         Some(Command::Scale(scale)) => Box::new(scale),
         Some(Command::Backup(backup)) => Box::new(backup),
     };
