@@ -13,6 +13,10 @@ use kindred_wire::token::{ISSUER_BYTES_MAX, is_valid_issuer};
 use super::address::Address;
 use super::{Config, Raft};
 
+const MISSING_SECTION_HINT: &str = "add [tls] with mode = \"mutual\" and the PEM files certificate, key and trust \
+     (`kindred certificates` generates them for development), or, on a private \
+     network only, with mode = \"plaintext\"";
+
 const WORKERS_MAX: usize = 1_024;
 /// Upper bound on `raft.election_max_ms`. A longer timeout is almost certainly a mistake.
 const ELECTION_MS_MAX: u64 = 60_000;
@@ -34,10 +38,7 @@ impl Config {
         self.account_recovery.wait()?;
         self.limits.check()?;
         self.admission.check()?;
-        self.tls
-            .as_ref()
-            .with_context(|| format!("missing [tls] section; {}", super::tls::MISSING_SECTION_HINT))?
-            .check()?;
+        self.tls.as_ref().with_context(|| format!("missing [tls] section; {}", MISSING_SECTION_HINT))?.check()?;
         self.check_backend()?;
         self.check_events()?;
         if !matches!(self.telemetry.log_format.as_str(), "text" | "json") {

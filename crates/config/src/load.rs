@@ -295,10 +295,9 @@ mod tests {
     }
 
     #[test]
-    fn a_log_filter_that_would_silence_the_node_gives_way_to_the_default() {
-        let filter = load(&format!("{FILE}[telemetry]\nlog = 'inof'")).unwrap().telemetry.log_filter().unwrap();
-        assert_eq!(filter.env_filter().max_level_hint(), Some(tracing_subscriber::filter::LevelFilter::INFO));
-        assert!(filter.warnings().any(|warning| warning.contains("`inof`")));
+    fn a_log_filter_that_would_silence_the_node_is_refused() {
+        let error = load(&format!("{FILE}[telemetry]\nlog = 'inof'")).unwrap_err().to_string();
+        assert!(error.contains("telemetry.log") && error.contains("`inof`"), "{error}");
     }
 
     #[test]

@@ -10,10 +10,6 @@ use serde::{Deserialize, Deserializer, Serialize};
 use super::check::{check_name, check_range};
 use super::{OFF, integer};
 
-pub const MISSING_SECTION_HINT: &str = "add [tls] with mode = \"mutual\" and the PEM files certificate, key and trust \
-     (`kindred certificates` generates them for development), or, on a private \
-     network only, with mode = \"plaintext\"";
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase", try_from = "String")]
 pub enum Mode {

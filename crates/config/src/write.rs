@@ -8,6 +8,9 @@ use serde_json::{Map, Value, json};
 use super::Config;
 use super::load::RAFT_TIMINGS;
 
+/// Stored data and other programs rely on these values, so they must not follow the defaults.
+const FIXED: [&str; 4] = ["cluster.shards_per_region", "listen.gateway", "listen.node", "listen.operations"];
+
 impl Config {
     /// A configuration in which every optional key has its default.
     pub fn new(
@@ -37,7 +40,7 @@ impl Config {
 fn changes(key: &str, value: Value, default: &Value) -> Option<Value> {
     let Value::Object(table) = value else {
         // The default timings depend on the regions.
-        return (value != *default || RAFT_TIMINGS.contains(&key)).then_some(value);
+        return (value != *default || FIXED.contains(&key) || RAFT_TIMINGS.contains(&key)).then_some(value);
     };
     let changed = table.into_iter().filter_map(|(name, value)| {
         let value = changes(format!("{key}.{name}").trim_start_matches('.'), value, &default[&name])?;

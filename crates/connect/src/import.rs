@@ -53,15 +53,8 @@ pub async fn install_deleted(
     export_id: &[u8],
     page: Vec<pb::AccountBundle>,
 ) -> anyhow::Result<Vec<(bytes::Bytes, Outcome)>> {
-    let send = async |items| match client.import_deleted_accounts(items).await {
-        Err(error) if error.status().is_some_and(|status| status.code() == tonic::Code::Unimplemented) => {
-            Err(Exit::refused(
-                "import: the file has deleted accounts, which this node's release cannot import; upgrade the \
-                 cluster's nodes, then run the command again to resume",
-            ))
-        }
-        reply => Ok(reply.rpc_context("import deleted accounts")?.results),
-    };
+    let send =
+        async |items| Ok(client.import_deleted_accounts(items).await.rpc_context("import deleted accounts")?.results);
     send_until_final(home, export_id, page.into_iter().map(account_item).collect(), send).await
 }
 

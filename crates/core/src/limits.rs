@@ -91,7 +91,7 @@ pub const TOKEN_SHORT_TTL_MS: u64 = 5 * 60_000;
 pub const TOKEN_RENEW_MS_MIN: u64 = 60_000;
 /// Longest such interval, with which a new cluster starts.
 pub const TOKEN_RENEW_MS_MAX: u64 = HOUR_MS;
-/// The interval of a cluster from before release 0.4.0, until an operator changes it.
+/// The interval of a cluster without the setting `tokens.renewal_interval`.
 pub const TOKEN_RENEW_MS: u64 = 10 * 60_000;
 /// Jitter of that interval. It spreads the renewals of devices that were linked at the same time. The jitter of
 /// another interval is in proportion.

@@ -24,7 +24,6 @@ use kindred_store::engine::Engine;
 use kindred_wire::pasted;
 use serde_json::{Value, json};
 
-use crate::backup::load_key;
 use crate::former_cluster;
 
 const METADATA_SHARD: ShardId = ShardId(1);
@@ -433,4 +432,10 @@ pub fn print_repairs(result: &RecoveryReport) {
     for account in &result.missing_sample {
         println!("  {account}");
     }
+}
+
+pub(crate) fn load_key(path: &Path) -> anyhow::Result<kindred_backup::BackupKey> {
+    let parse =
+        || Ok::<_, anyhow::Error>(kindred_backup::BackupKey::parse(&kindred_process::text_file::read_lossy(path)?)?);
+    parse().map_err(|error| Exit::usage(format!("--backup-key {}: {error}", path.display())))
 }

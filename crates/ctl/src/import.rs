@@ -52,17 +52,13 @@ pub(crate) struct Progress {
     pages: u64,
     installed: u64,
     again: u64,
-    /// Deleted accounts that were imported. Omitted if 0, so that release 0.1.0 can read the checkpoint.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    /// Deleted accounts that were imported.
+    #[serde(default)]
     deleted: u64,
     /// Number of refused accounts, by reason.
     refused: BTreeMap<String, u64>,
     #[serde(skip)]
     path: PathBuf,
-}
-
-fn is_zero(count: &u64) -> bool {
-    *count == 0
 }
 
 /// What the operator must know about a file before it is imported into a cluster.

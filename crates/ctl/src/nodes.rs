@@ -5,13 +5,11 @@ use std::time::Duration;
 use kindred_client::Client;
 use kindred_connect::{ClusterArgs, RpcContext as _};
 use kindred_process::output::{self, Exit, Output, table};
-use kindred_reports::topology::{has_leader, node_state, pending_change, size};
-use kindred_wire::pb::admin::v1::{
-    GetClusterStatusReply, GetTopologyReply, NodeDetails, NodeStanding, NodeState, ShardStanding,
-};
+use kindred_reports::topology::{node_state, size};
+use kindred_wire::pb::admin::v1::{GetClusterStatusReply, GetTopologyReply, NodeDetails, NodeStanding, NodeState};
 use serde_json::{Value, json};
 
-use super::scale;
+use super::scale::{self, remaining_work};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -132,29 +130,6 @@ fn find<'a>(topology: &'a GetTopologyReply, node: &str) -> Option<&'a NodeStandi
     topology.nodes.iter().find(|known| known.name == node)
 }
 
-/// Describes what remains until the node reaches the requested state; `None` when done.
-pub(super) fn remaining_work(topology: &GetTopologyReply, node: &str, desired: NodeState) -> Option<String> {
-    let current = find(topology, node)?;
-    let has_replica = |shard: &&ShardStanding| shard.members.iter().any(|member| member.node == node);
-    let is_drained = |shard: &ShardStanding| has_leader(shard) && !(shard.assignment.is_some() && has_replica(&shard));
-    // Stop waiting if another operator has requested a different state.
-    let is_done = match desired {
-        NodeState::Draining => {
-            current.state() != desired || (current.votes == 0 && topology.shards.iter().all(is_drained))
-        }
-        NodeState::Leaving => current.state() != desired,
-        _ => true,
-    };
-    if is_done {
-        return None;
-    }
-    let affected = topology.shards.iter().filter(|shard| !has_leader(shard) || has_replica(shard));
-    let pending = affected.filter_map(|shard| Some((shard, pending_change(shard)?)));
-    let blocker = pending.min_by_key(|(shard, _)| (has_leader(shard), shard.waits.is_empty()));
-    let blocker = blocker.map(|(shard, blocker)| format!("; shard {}: {blocker}", shard.shard)).unwrap_or_default();
-    Some(format!("{node}: {} replicas, {} voting, {} leading{blocker}", current.replicas, current.votes, current.leads))
-}
-
 fn describe_state(node: &NodeStanding) -> String {
     match node.state() {
         NodeState::Draining if node.votes == 0 => "drained; it neither leads nor votes".to_owned(),
@@ -231,6 +206,8 @@ fn list(status: &ClusterStatus, output: Output) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use kindred_wire::pb::admin::v1::MemberStanding;
+
+    use kindred_wire::pb::admin::v1::ShardStanding;
 
     use super::*;
 

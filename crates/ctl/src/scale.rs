@@ -10,13 +10,12 @@ use kindred_config::check_name;
 use kindred_connect::{ClusterArgs, RpcContext as _};
 use kindred_core::limits::NODES_MAX;
 use kindred_process::output::{Exit, Output};
-use kindred_reports::topology::named;
 use kindred_reports::topology::scale::{Plan, Refusal, Target};
-use kindred_wire::pb::admin::v1::{GetTopologyReply, NodeState};
+use kindred_reports::topology::{has_leader, named, pending_change};
+use kindred_wire::pb::admin::v1::{GetTopologyReply, NodeState, ShardStanding};
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::nodes::remaining_work;
 use super::observe::{Observation, Observer};
 use super::status::is_unavailable;
 
@@ -162,4 +161,27 @@ async fn decommission(client: &Client, plan: &Plan, topology: &GetTopologyReply)
         client.set_node_state(&node.name, NodeState::Leaving).await.rpc_context("decommission")?;
     }
     Ok(())
+}
+
+/// Describes what remains until the node reaches the requested state; `None` when done.
+pub(super) fn remaining_work(topology: &GetTopologyReply, node: &str, desired: NodeState) -> Option<String> {
+    let current = topology.nodes.iter().find(|known| known.name == node)?;
+    let has_replica = |shard: &&ShardStanding| shard.members.iter().any(|member| member.node == node);
+    let is_drained = |shard: &ShardStanding| has_leader(shard) && !(shard.assignment.is_some() && has_replica(&shard));
+    // Stop waiting if another operator has requested a different state.
+    let is_done = match desired {
+        NodeState::Draining => {
+            current.state() != desired || (current.votes == 0 && topology.shards.iter().all(is_drained))
+        }
+        NodeState::Leaving => current.state() != desired,
+        _ => true,
+    };
+    if is_done {
+        return None;
+    }
+    let affected = topology.shards.iter().filter(|shard| !has_leader(shard) || has_replica(shard));
+    let pending = affected.filter_map(|shard| Some((shard, pending_change(shard)?)));
+    let blocker = pending.min_by_key(|(shard, _)| (has_leader(shard), shard.waits.is_empty()));
+    let blocker = blocker.map(|(shard, blocker)| format!("; shard {}: {blocker}", shard.shard)).unwrap_or_default();
+    Some(format!("{node}: {} replicas, {} voting, {} leading{blocker}", current.replicas, current.votes, current.leads))
 }

@@ -158,18 +158,6 @@ pub fn services_with(
     frontend(shards, failpoints, env, signing, limits).services
 }
 
-/// Like [`services_with`], and also returns [`Frontend::tasks`].
-pub fn services_and_controller(
-    shards: Arc<dyn Shards>,
-    failpoints: Arc<dyn FailpointHook>,
-    env: Env,
-    signing: Arc<TokenSigner>,
-    limits: ServiceLimits,
-) -> (Services, BoxFuture<'static, ()>) {
-    let Frontend { services, tasks, .. } = frontend(shards, failpoints, env, signing, limits);
-    (services, tasks)
-}
-
 pub struct Frontend {
     pub services: Services,
     /// Drives rollouts, looks for anomalies and copies the health history. The node must run it until it stops.

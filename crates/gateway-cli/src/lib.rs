@@ -192,7 +192,7 @@ fn cannot_listen(address: &str, error: &std::io::Error) -> anyhow::Error {
 }
 
 /// Lowers the connection limit if the limit on open files requires it. The connections to the nodes get the files
-/// that remain, because a node of release 0.2.0 needs a stream for each watch.
+/// that remain, because each watch of a handoff needs a stream of its own.
 fn fit_open_files(config: &mut Config, nodes: usize) -> anyhow::Result<()> {
     let reserved = kindred_node::operations::CONNECTIONS_MAX + nodes * config.limits.connections_per_node();
     let fitted = open_files::fit(reserved, &mut [("--max-connections", &mut config.limits.connections_max)]);

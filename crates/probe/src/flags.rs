@@ -15,9 +15,9 @@ use kindred_process::output::Output;
 use kindred_process::text_file;
 use reqwest::Url;
 
+use super::http_client::http_client;
 use super::limits::{INTERVAL_SECONDS_MAX, ROUND_SECONDS_MAX};
 use super::login::{Login, OAuthClient};
-use super::transport::http_client;
 
 pub(super) const ACCOUNT_DEFAULT: &str = "kindred-probe";
 const KEY_BYTES_MIN: usize = 32;

@@ -4,6 +4,7 @@
 
 mod cors;
 mod flags;
+mod http_client;
 mod journey;
 pub mod limits;
 mod login;
@@ -33,8 +34,8 @@ use tokio::time::{Instant, sleep_until};
 
 pub use self::flags::Args;
 use self::flags::Config;
+pub use self::http_client::{http_client, read_body};
 use self::round::Round;
-pub use self::transport::{http_client, read_body};
 
 pub async fn run(args: Args, build: Build) -> anyhow::Result<()> {
     signals::install(Hangup::Stops)?;

@@ -15,9 +15,9 @@ use tokio::io::AsyncReadExt as _;
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
 
+use super::http_client::read_body;
 use super::limits::{LOGIN_BYTES_MAX, LOGIN_REUSE_SECONDS_MAX};
 use super::problem::Problem;
-use super::transport::read_body;
 
 /// The error codes of a token endpoint that are safe to print.
 const OAUTH_ERRORS: [&str; 8] = [

@@ -7,12 +7,13 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::flags::Config;
+use super::http_client::http_client;
 use super::journey::Journey;
 use super::limits::CLEANUP_TIMEOUT;
 use super::login;
 use super::problem::{CHECK_ROUTE, Problem};
 use super::report::{Failure, Report, Step, StepResult};
-use super::transport::{Activity, Credential, Transport, http_client};
+use super::transport::{Activity, Credential, Transport};
 
 pub(super) struct Round<'a> {
     config: &'a Config,

@@ -1,11 +1,9 @@
 //! HTTP as a device speaks it: gRPC-Web for the Rust client, with DPoP and, for a web page, CORS.
 
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::header::{self, AUTHORIZATION, CONTENT_TYPE, ORIGIN};
@@ -14,15 +12,12 @@ use http_body_util::{BodyExt as _, Limited};
 use kindred_client::dpop::{NONCE_HEADER, PROOF_HEADER};
 use kindred_client::{Client, Device, RetryPolicy};
 use kindred_core::env::Env;
-use kindred_process::text_file;
 use kindred_wire::app::APP_METADATA;
 use kindred_wire::labels::PROBE_PLATFORM;
 use kindred_wire::net::{BoxError, CallService, Listener, Net, Stream, Tcp};
 use kindred_wire::reason::{Reason, Retry};
 use parking_lot::Mutex;
 use reqwest::{Response, Url};
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
 use tonic::Status;
 use tonic::body::Body;
 use tonic_web::{GrpcWebCall, GrpcWebClientService};
@@ -30,10 +25,12 @@ use tower::ServiceExt as _;
 
 use super::cors;
 use super::flags::Config;
+use super::http_client::read_body;
 use super::limits::{RESPONSE_BYTES_MAX, ROUND_SECONDS_MAX};
 use super::problem::{CHECK_ROUTE, Problem};
 
 const NONCE_RETRIES_MAX: u32 = 2;
+
 /// Outlasts an election, as users' clients do. The round's time limit ends an attempt that hangs.
 const RETRY_POLICY: RetryPolicy = RetryPolicy {
     attempts: 8,
@@ -41,34 +38,6 @@ const RETRY_POLICY: RetryPolicy = RetryPolicy {
     pause: Duration::from_millis(100),
     pause_max: Duration::from_secs(2),
 };
-
-/// Each round has its own client, so that it resolves names and checks certificates as a new visitor does.
-pub fn http_client(ca_file: Option<&Path>) -> anyhow::Result<reqwest::Client> {
-    let mut roots = rustls::RootCertStore::empty();
-    if let Some(path) = ca_file {
-        let pem = text_file::read_lossy(path).with_context(|| format!("--ca-file: cannot read {}", path.display()))?;
-        roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok));
-        ensure!(!roots.is_empty(), "--ca-file: {} has no PEM certificate", path.display());
-    }
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    let tls = rustls::ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
-    let tls = tls.with_safe_default_protocol_versions()?.with_root_certificates(roots).with_no_client_auth();
-    // A redirect or a proxy would receive the credentials.
-    let client = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none()).no_proxy();
-    Ok(client.tls_backend_preconfigured(tls).http1_only().user_agent(PROBE_PLATFORM).build()?)
-}
-
-/// The body, or nothing if it is cut off or too large.
-pub async fn read_body(mut response: Response) -> Bytes {
-    let mut body = Vec::new();
-    loop {
-        match response.chunk().await {
-            Ok(Some(chunk)) if body.len() + chunk.len() <= RESPONSE_BYTES_MAX => body.extend_from_slice(&chunk),
-            Ok(None) => return body.into(),
-            _ => return Bytes::new(),
-        }
-    }
-}
 
 /// What a round is waiting for, which explains a timeout.
 #[derive(Default)]

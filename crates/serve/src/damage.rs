@@ -18,8 +18,8 @@ use kindred_replica::RebuildRequest;
 use kindred_rocks::{DamagedStore, RocksEngine};
 use tokio::time::sleep;
 
-use super::Setup;
 use crate::peer_cache;
+use crate::setup::Setup;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Also the pause before the first request, in which the other nodes replace this one as their leader.

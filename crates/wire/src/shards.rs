@@ -82,7 +82,7 @@ pub struct NodeInfo {
     pub build: Build,
     /// The cluster version of its data directory.
     pub cluster_version: ClusterVersion,
-    /// Its values of the shared settings. The first release reports none.
+    /// Its values of the shared settings.
     pub settings: Settings,
     pub is_short_of_disk: bool,
     /// Its key file or its order of regions does not fit the stored region keys.

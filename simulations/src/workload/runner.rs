@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use kindred_check::checkers::handoff::outages::{QUORUM_LOST, QUORUM_POSSIBLE};
 use kindred_check::checkers::pairing::settlement::SETTLED_WITHIN_US;
-use kindred_check::checkers::session_set::staleness::AGES_ARE_BOUNDS;
 use kindred_check::{Note, TicketState};
 use kindred_core::id::ShardId;
 
@@ -51,7 +50,6 @@ pub struct Runner<'a> {
 impl Runner<'_> {
     /// Runs all phases. An error means that the simulation itself failed; violations are reported to the [`RunState`].
     pub fn run(&mut self, spec: &WorkloadSpec) -> Result<(), SimError> {
-        self.run_state.record_step("world", AGES_ARE_BOUNDS, Duration::ZERO);
         self.run_state.recorder.note("world", Note::Limits { account_per_minute: spec.admission.account_per_minute });
         let mut plan = spec.plan.iter().peekable();
         let fault_phase = Duration::from_millis(spec.fault_phase_ms);

@@ -1,6 +1,6 @@
-//! The layers of `kindred-replica` and `kindred-frontend`. The table in each `lib.rs` defines them.
+//! The layers inside crates. In the large ones, the table in `lib.rs` defines them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use crate::{assert_no_problems, files, root, without_comment};
@@ -8,6 +8,10 @@ use crate::{assert_no_problems, files, root, without_comment};
 const CORE: &str = "crates/core/src";
 const REPLICA: &str = "crates/replica/src";
 const FRONTEND: &str = "crates/frontend/src";
+
+/// The commands and what they share. They have no table, but no cycle either.
+const ACYCLIC: &str =
+    "process config reports connect telemetry launcher serve gateway-cli sidecar probe device-cli ctl setup kindred";
 
 /// The crate root, and what a normal build does not contain.
 const OUTSIDE_LAYERS: [&str; 5] = ["lib", "fuzz", "golden", "mutant", "mutants"];
@@ -22,6 +26,29 @@ fn modules_import_only_from_lower_layers() {
         let listed: BTreeSet<_> = layers.iter().flatten().map(String::as_str).collect();
         assert_eq!(found, listed, "the table in {directory}/lib.rs must list every top-level module");
         assert_no_problems(sources.iter().flat_map(|(path, text)| forbidden_imports(&layers, path, text)).collect());
+    }
+}
+
+#[test]
+fn modules_of_the_commands_form_no_cycle() {
+    for name in ACYCLIC.split(' ') {
+        let sources = files(&format!("crates/{name}/src"), "rs");
+        let mut uses = BTreeMap::<_, BTreeSet<_>>::new();
+        for (path, text) in &sources {
+            let module = module_path(path)[0];
+            let code = text.split("mod tests {").next().unwrap();
+            let others = imports(path, code).into_iter().map(|(_, other)| other).filter(|other| other != module);
+            uses.entry(module).or_default().extend(others);
+        }
+        assert!(!uses.is_empty(), "crates/{name} was not found");
+        // What remains has a path to a cycle.
+        let is_leaf = |uses: &BTreeMap<&str, BTreeSet<String>>, module: &str| {
+            uses[module].iter().all(|other| !uses.contains_key(other.as_str()))
+        };
+        while let Some(leaf) = uses.keys().copied().find(|module| is_leaf(&uses, module)) {
+            uses.remove(leaf);
+        }
+        assert!(uses.is_empty(), "some of these modules of {name} import each other: {uses:#?}");
     }
 }
 
@@ -65,19 +92,27 @@ fn forbidden_imports(layers: &[Vec<String>], file: &Path, text: &str) -> Vec<Str
     let layer = |module: &str| layers.iter().position(|row| row.iter().any(|name| name == module));
     let modules = module_path(file);
     let Some(own) = layer(modules[0]) else { return Vec::new() };
-    let mut problems = Vec::new();
-    let mut depth = modules.len();
+    let is_forbidden = |name: &str| {
+        name != modules[0] && !OUTSIDE_LAYERS.contains(&name) && layer(name).is_none_or(|other| other <= own)
+    };
+    let describe = |(number, name)| {
+        format!("{}:{number}: `{name}` is not a module in a layer below `{}`", file.display(), modules[0])
+    };
+    imports(file, text).into_iter().filter(|(_, name)| is_forbidden(name)).map(describe).collect()
+}
+
+/// The names at the crate root that a file refers to, each with its line number.
+fn imports(file: &Path, text: &str) -> Vec<(usize, String)> {
+    let mut found = Vec::new();
+    let mut depth = module_path(file).len();
     for (index, line) in text.lines().map(without_comment).enumerate() {
         depth += usize::from(line == "mod tests {");
         let up_to_root = "super::".repeat(depth);
         for path in line.split("crate::").skip(1).chain(line.split(&up_to_root).skip(1)) {
-            let name = path.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default();
-            if name != modules[0] && !OUTSIDE_LAYERS.contains(&name) && layer(name).is_none_or(|other| other <= own) {
-                let file = file.display();
-                let number = index + 1;
-                problems.push(format!("{file}:{number}: `{name}` is not a module in a layer below `{}`", modules[0]));
-            }
+            let paths = path.strip_prefix('{').map_or(vec![path], |group| group.split(", ").collect());
+            let name = |path: &str| path.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
+            found.extend(paths.into_iter().map(|path| (index + 1, name(path))));
         }
     }
-    problems
+    found
 }

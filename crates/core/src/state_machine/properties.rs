@@ -289,14 +289,6 @@ impl Command {
     pub fn ends_entry(&self) -> bool {
         matches!(self, Self::Install { .. } | Self::Move(MoveStep::Activate { .. }) | Self::Transfer(_))
     }
-
-    /// Whether the command may use the disk space that is reserved for ending sessions and repairing the cluster.
-    pub fn may_use_disk_reserve(&self) -> bool {
-        match self.properties().urgency {
-            Urgent | SignOut => true,
-            Routine | Heartbeat => false,
-        }
-    }
 }
 
 #[rustfmt::skip]

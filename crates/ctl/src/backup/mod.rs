@@ -27,7 +27,7 @@ use serde_json::json;
 
 use self::archive::describe_log;
 use self::parts::StoredParts;
-use crate::disaster_recovery::disaster_recovery_error;
+use crate::disaster_recovery::{disaster_recovery_error, load_key};
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
@@ -266,11 +266,6 @@ impl KeyArgs {
     fn load(&self) -> anyhow::Result<BackupKey> {
         load_key(&self.backup_key)
     }
-}
-
-pub fn load_key(path: &Path) -> anyhow::Result<BackupKey> {
-    let parse = || Ok::<_, anyhow::Error>(BackupKey::parse(&kindred_process::text_file::read_lossy(path)?)?);
-    parse().map_err(|error| Exit::usage(format!("--backup-key {}: {error}", path.display())))
 }
 
 impl SourceArgs {

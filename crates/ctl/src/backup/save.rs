@@ -293,10 +293,7 @@ fn warn_of_existing(existing: &Listing, new: Name) {
 }
 
 fn upload(node: &Node, location: &Location, key: &BackupKey) -> anyhow::Result<(Backup, BackupSummary)> {
-    let mut stream = match node.wait(node.client.take_unconfirmed_backup())? {
-        Err(error) if is_missing_method(&error) => return Err(no_backups("backups")),
-        stream => stream.rpc_context("take a backup")?,
-    };
+    let mut stream = node.wait(node.client.take_unconfirmed_backup())?.rpc_context("take a backup")?;
     let mut next = || node.wait(stream.next())?.rpc_context("take a backup");
     let header = next()?.unwrap_or_default();
     let Some(Part::Header(first)) = &header.part else { anyhow::bail!("take a backup: the node sent no header") };
@@ -312,14 +309,6 @@ fn upload(node: &Node, location: &Location, key: &BackupKey) -> anyhow::Result<(
     });
     let summary = consume(written, |messages| verify_backup(messages))?;
     Ok((writer.finish().and_then(|upload| upload.publish()).map_err(exit_error)?, summary))
-}
-
-pub(super) fn is_missing_method(error: &kindred_client::Error) -> bool {
-    error.status().is_some_and(|status| status.code() == tonic::Code::Unimplemented)
-}
-
-pub(super) fn no_backups(kind: &str) -> anyhow::Error {
-    Exit::refused(format!("take a backup: this node's release has no {kind}; upgrade every node first"))
 }
 
 pub(super) fn warn_of_no_read_back(cause: &str) {

@@ -24,7 +24,7 @@ use tokio::time::{sleep, timeout};
 
 use super::exit_error;
 use super::parallel::Workers;
-use super::save::{Node, Saved, is_missing_method, no_backups, warn_of_no_read_back};
+use super::save::{Node, Saved, warn_of_no_read_back};
 use crate::disaster_recovery::disaster_recovery_error;
 
 /// A node drops its snapshots after 2 minutes without a call.
@@ -39,10 +39,7 @@ const READ_RETRIES: RetryPolicy = RetryPolicy {
 };
 
 pub(super) fn upload(node: &Node, location: &Location, key: &BackupKey, threads: usize) -> anyhow::Result<Saved> {
-    let OpenBackupReply { header, sources } = match node.wait(node.client.open_backup())? {
-        Err(error) if is_missing_method(&error) => return Err(no_backups("per-shard backups")),
-        opened => opened.rpc_context("take a backup")?,
-    };
+    let OpenBackupReply { header, sources } = node.wait(node.client.open_backup())?.rpc_context("take a backup")?;
     let client = node.client.clone();
     let held = sources.clone();
     let holding = node.runtime.spawn(async move {

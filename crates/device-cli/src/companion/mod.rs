@@ -209,7 +209,7 @@ impl Companion {
         let mut watch = self.client.watch_ticket_as(&self.device, &ticket, request_id(&env)).after_open();
         let expires_at = Instant::now() + Duration::from_millis(opened.ticket_ttl_ms);
         let number = MatchNumber::of(&self.device.key(), &ticket);
-        let mut display = PairingDisplay::new(self.output, number, matches!(offer, Offer::Code(_)));
+        let mut display = PairingDisplay::new(self.output, number);
         let ended = unless_interrupted(follow(&mut watch, &mut display, expires_at)).await.transpose();
         display.clear();
         match ended? {
@@ -330,8 +330,6 @@ const CONTESTED_STATUS: &str =
 struct PairingDisplay {
     output: Output,
     number: MatchNumber,
-    // A typed code always needs the match number, and the first release's nodes do not say so.
-    is_typed_code: bool,
     // Only for table output to a terminal.
     screen: Option<Screen>,
     // The QR payload and its rendering.
@@ -343,22 +341,12 @@ struct PairingDisplay {
 }
 
 impl PairingDisplay {
-    fn new(output: Output, number: MatchNumber, is_typed_code: bool) -> Self {
+    fn new(output: Output, number: MatchNumber) -> Self {
         let is_drawn = output == Output::Table && std::io::stdout().is_terminal();
         let screen = is_drawn.then(Screen::new);
         let status = "waiting for a scan".into();
         let expires_at = Instant::now();
-        Self {
-            output,
-            number,
-            is_typed_code,
-            screen,
-            qr: None,
-            is_qr_hidden: false,
-            status,
-            expires_at,
-            rotates_at: None,
-        }
+        Self { output, number, screen, qr: None, is_qr_hidden: false, status, expires_at, rotates_at: None }
     }
 
     fn show_code(&mut self, code: &str, ticket_ttl_ms: u64) -> anyhow::Result<()> {
@@ -375,7 +363,7 @@ impl PairingDisplay {
 
     /// Reports a scan. With a number match, both devices now show the number.
     fn show_scanned(&mut self, number_match: bool) -> anyhow::Result<()> {
-        if !number_match && !self.is_typed_code {
+        if !number_match {
             return self.set_status("scanned", "scanned; waiting for the owner to approve");
         }
         let number = self.number;

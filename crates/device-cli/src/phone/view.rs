@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use kindred_client::{ChainError, View};
 use kindred_connect::RpcContext as _;
 use kindred_connect::keys::{account_id, session_id};
-use kindred_core::id::{AccountId, Digest, unhex};
+use kindred_core::id::{Digest, unhex};
 use kindred_process::files;
 use kindred_process::output::Exit;
 use kindred_wire::pb::session::v1 as pb;
@@ -29,13 +29,6 @@ struct ViewFile {
     sessions: BTreeMap<String, u64>,
 }
 
-/// The account id as release 0.1.0 wrote and expects it, unless that text would be read as another id.
-fn stored_id(account: &AccountId) -> String {
-    let text = std::str::from_utf8(account.as_bytes()).ok().filter(|text| text.bytes().all(|b| b.is_ascii_graphic()));
-    let text = text.filter(|text| account_id(text).is_ok_and(|parsed| parsed == *account));
-    text.map_or_else(|| account.to_string(), str::to_owned)
-}
-
 impl Phone {
     /// Loads the view. Without a file, returns the empty view at version 0, from which the whole chain can be verified.
     pub(super) fn load_view(&self) -> anyhow::Result<View> {
@@ -55,7 +48,7 @@ impl Phone {
 
     pub(super) fn save_view(&self, view: &View) -> anyhow::Result<()> {
         let saved = ViewFile {
-            account: stored_id(&self.member.account),
+            account: self.member.account.to_string(),
             set_version: view.version(),
             set_digest: view.digest().to_string(),
             sessions: view.sessions().iter().map(|(id, seq)| (id.to_string(), *seq)).collect(),

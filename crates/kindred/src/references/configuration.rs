@@ -109,7 +109,7 @@ fn assert_blocks_load(sections: &str) {
 #[test]
 fn page_is_current() {
     let files = std::fs::read_dir(root().join("crates/config/src")).unwrap();
-    let source: String = files.map(|file| read(file.unwrap().path())).collect();
+    let source: String = files.map(|file| file.unwrap().path()).filter(|path| path.is_file()).map(read).collect();
     let defaults = json!(serde_json::from_value::<Config>(required()).unwrap());
     let examples: Value = toml::from_str(include_str!("examples.toml")).unwrap();
     let values = Values { default: &defaults, required: &required(), example: &examples };

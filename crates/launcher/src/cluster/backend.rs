@@ -3,10 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use kindred_config::Config;
 use kindred_process::files::write_secret;
 use kindred_process::text_file;
-use serde_json::json;
 
 /// The name of the cluster's only backend, and of its only webhook endpoint.
 const NAME: &str = "dev";
@@ -71,23 +69,4 @@ fn replace(path: PathBuf, line: &str) -> anyhow::Result<PathBuf> {
     // If the old file cannot be removed, creating the new one reports it.
     let _ = std::fs::remove_file(&path);
     write_secret(&path, &format!("{line}\n")).map(|()| path)
-}
-
-/// The TOML of the sections that [`BackendOptions::write`] returned.
-pub(super) fn sections(config: &Config) -> String {
-    let quote = |path: &Path| json!(path.to_string_lossy());
-    let kindred_config::Backend { keys: Some(keys), plaintext, changes_per_minute, changes_per_day, .. } =
-        &config.backend
-    else {
-        return String::new();
-    };
-    let mut text = format!(
-        "\n[backend]\nkeys = {}\nplaintext = {plaintext}\nchanges_per_minute = {changes_per_minute}\n\
-         changes_per_day = {changes_per_day}\n",
-        quote(keys)
-    );
-    for (name, webhook) in &config.webhooks {
-        text += &format!("\n[webhooks.{name}]\nurl = {}\nsecret = {}\n", json!(webhook.url), quote(&webhook.secret));
-    }
-    text
 }

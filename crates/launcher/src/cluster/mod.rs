@@ -209,49 +209,31 @@ impl Cluster {
         for (index, ((name, region), listen)) in members.into_iter().zip(listens).enumerate() {
             let dir = root.join(&name);
             std::fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
-            let config = kindred_config::Config {
-                node: kindred_config::Node {
-                    name: name.clone(),
-                    address: (index >= layout.started()).then(|| listen.node.clone()),
-                    region: region.into(),
-                    zone: String::new(),
-                    data_dir: dir.join("data"),
-                    worker_threads: options.worker_threads,
-                    ip: None,
-                },
-                listen,
-                cluster: kindred_config::Cluster {
-                    id: None,
-                    regions: layout.regions(),
-                    peers: peers.clone(),
-                    shards_per_region: options.shards_per_region,
-                    split_above: kindred_config::Cluster::default_split_above(),
-                    key_encryption_key: secrets.keks.clone(),
-                    bootstrap: kindred_config::Bootstrap::Manual,
-                },
-                tls: Some(secrets.tls_config(&name)),
-                tokens: kindred_config::Tokens::default(),
-                accounts: kindred_config::Accounts {
-                    reuse_deleted_ids: options.reuses_deleted_ids,
-                    ..Default::default()
-                },
-                account_recovery: account_recovery_config(&options),
-                backend: backend.clone(),
-                events: kindred_config::Events::default(),
-                webhooks: webhooks.clone(),
-                limits: kindred_config::Limits::default(),
-                admission: options.admission,
-                raft: raft_config(&options),
-                placement: kindred_config::Placement::default(),
-                telemetry: kindred_config::Telemetry {
-                    log: options.log.clone(),
-                    ..kindred_config::Telemetry::default()
-                },
-                testing: kindred_config::Testing { points: options.failpoints },
-            };
+            let data_dir = dir.join("data");
+            let mut config = kindred_config::Config::new(
+                &name,
+                region,
+                data_dir,
+                layout.regions(),
+                peers.clone(),
+                secrets.keks.clone(),
+            )?;
+            config.node.address = (index >= layout.started()).then(|| listen.node.clone());
+            config.node.worker_threads = options.worker_threads;
+            config.listen = listen;
+            config.cluster.shards_per_region = options.shards_per_region;
+            config.tls = Some(secrets.tls_config(&name));
+            config.accounts.reuse_deleted_ids = options.reuses_deleted_ids;
+            config.account_recovery = account_recovery_config(&options);
+            config.backend = backend.clone();
+            config.webhooks = webhooks.clone();
+            config.admission = options.admission;
+            config.raft = raft_config(&options);
+            config.telemetry.log.clone_from(&options.log);
+            config.testing.points = options.failpoints;
             config.check().map_err(Exit::usage)?;
             let path = dir.join("kindred.toml");
-            std::fs::write(&path, toml_text(&config)).with_context(|| format!("write {}", path.display()))?;
+            std::fs::write(&path, config.to_toml()?).with_context(|| format!("write {}", path.display()))?;
             let command = crate::command(&options.binary, options.topology.namespace(index));
             nodes.push(NodeProcess::new(&name, region, config.listen, dir, command));
         }
@@ -403,85 +385,4 @@ fn raft_config(options: &Options) -> kindred_config::Raft {
         snapshot_every_entries: options.snapshot_every_entries.unwrap_or(defaults.snapshot_every_entries),
         ..defaults
     }
-}
-
-fn toml_text(config: &kindred_config::Config) -> String {
-    // JSON's escapes are valid in TOML; Rust's are not.
-    let quote = |text: &dyn std::fmt::Display| serde_json::Value::from(text.to_string()).to_string();
-    let address = config.node.address.as_ref().map(|address| format!("address = {}\n", quote(address)));
-    let address = address.unwrap_or_default();
-    let mut text = format!(
-        "[node]\nname = {}\n{address}region = {}\ndata_dir = {}\nworker_threads = {}\n\n[listen]\ngateway = {}\n\
-         node = {}\noperations = {}\nweb = {}\n",
-        quote(&config.node.name),
-        quote(&config.node.region),
-        quote(&config.node.data_dir.display()),
-        config.node.worker_threads,
-        quote(&config.listen.gateway),
-        quote(&config.listen.node),
-        quote(&config.listen.operations),
-        quote(&config.listen.web),
-    );
-    if config.listen.backend != kindred_config::OFF {
-        text += &format!("backend = {}\n", quote(&config.listen.backend));
-    }
-    let regions: Vec<_> = config.cluster.regions.iter().map(|r| quote(r)).collect();
-    text += &format!(
-        "\n[cluster]\nregions = [{}]\nshards_per_region = {}\nkey_encryption_key = {}\n\n\
-         [cluster.peers]\n",
-        regions.join(", "),
-        config.cluster.shards_per_region,
-        quote(&config.cluster.key_encryption_key.display()),
-    );
-    for (name, address) in &config.cluster.peers {
-        text += &format!("{} = {}\n", quote(name), quote(address));
-    }
-    if let Some(tls) = &config.tls {
-        text += "\n[tls]\n";
-        match tls.files() {
-            Ok(files) => {
-                text += &format!(
-                    "mode = \"mutual\"\ncertificate = {}\nkey = {}\ntrust = {}\n",
-                    quote(&files.certificate.display()),
-                    quote(&files.key.display()),
-                    quote(&files.trust.display()),
-                );
-            }
-            Err(_) => text += "mode = \"plaintext\"\n",
-        }
-        if let Some(role) = &tls.plaintext_role {
-            text += &format!("plaintext_role = {}\n", quote(role));
-        }
-    }
-    text += &format!(
-        "\n[raft]\nheartbeat_ms = {}\nelection_min_ms = {}\nelection_max_ms = {}\nsnapshot_every_entries = {}\n\n\
-         [telemetry]\nlog = {}\n\n[testing]\npoints = {}\n",
-        config.raft.heartbeat_ms,
-        config.raft.election_min_ms,
-        config.raft.election_max_ms,
-        config.raft.snapshot_every_entries,
-        quote(&config.telemetry.log),
-        config.testing.points
-    );
-    text + &later_sections(config)
-}
-
-/// Sections that are omitted by default, because the upgrade test gives this file to a release that lacks them.
-fn later_sections(config: &kindred_config::Config) -> String {
-    let mut text = backend::sections(config);
-    if config.accounts.reuse_deleted_ids {
-        text += "\n[accounts]\nreuse_deleted_ids = true\n";
-    }
-    if config.account_recovery.wait != kindred_config::AccountRecovery::default().wait {
-        let wait = serde_json::Value::from(config.account_recovery.wait.as_str());
-        text += &format!("\n[account_recovery]\nwait = {wait}\n");
-    }
-    if config.admission.for_node() != kindred_config::Admission::default().for_node() {
-        text += "\n[admission]\n";
-        // Its values are booleans and integers, which JSON and TOML write alike.
-        for (key, value) in serde_json::json!(config.admission).as_object().into_iter().flatten() {
-            text += &format!("{key} = {value}\n");
-        }
-    }
-    text
 }

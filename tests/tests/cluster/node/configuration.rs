@@ -155,6 +155,9 @@ const INVALID_EDITS: &[(&str, &str, &str)] = &[
         "gateway = \"0.0.0.0:7401\"\nnode = \"127.0.0.1:7401\"",
         "already used by listen.node",
     ),
+    ("log = \"info\"", "log = \"warning\"", "`warning`"),
+    ("log = \"info\"", "log = \"inof,openraft=error\"", "`inof`"),
+    ("log = \"info\"", "log = \"raft=debug\"", "`raft`"),
     ("name = \"a\"", "name = a", "kindred.toml"),
     ("name = \"a\"\n", "", "name"),
     ("[cluster.peers]\na = \"127.0.0.1:1\"\n", "", "peers"),
@@ -215,9 +218,6 @@ const DOUBTFUL_EDITS: &[(&str, &str, &str)] = &[
     ("[telemetry]", "[testing]\npoints = true\n[telemetry]", "testing.points"),
     ("[telemetry]", "[admission]\nlatency_factor = 8\n[telemetry]", "admission.latency_factor is 8"),
     ("log = \"info\"", "log = \"info,kindred-replica=debug\"", "`kindred-replica`"),
-    ("log = \"info\"", "log = \"warning\"", "`warning`"),
-    ("log = \"info\"", "log = \"inof,openraft=error\"", "`inof,openraft=error`"),
-    ("log = \"info\"", "log = \"raft=debug\"", "`raft=debug`"),
 ];
 
 #[test]

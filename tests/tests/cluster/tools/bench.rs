@@ -93,8 +93,7 @@ fn fleet_reports_the_steady_cost_a_drain_and_a_hung_node() {
 
 #[test]
 fn fleet_serves_every_user_of_a_storm() {
-    let storm =
-        format!("overload --stored-accounts 500 --factor 3 --backlog-seconds 120 {SMALL_FLEET}");
+    let storm = format!("overload --stored-accounts 500 --factor 3 --backlog-seconds 120 {SMALL_FLEET}");
     if std::thread::available_parallelism().unwrap().get() < 2 {
         return assert!(usage_error(&command(&storm).output().unwrap()).contains("two processors"));
     }

@@ -27,8 +27,6 @@ mod world;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kindred_check::Note;
-use kindred_check::checkers::session_set::staleness::AGES_ARE_BOUNDS;
 use kindred_launcher::cluster::Topology;
 use kindred_launcher::failpoints::FailpointClients;
 use kindred_recorder::driver::Timing;
@@ -137,7 +135,6 @@ async fn run_faults(args: &Args, run: &Run<'_>, progress: &Progress, stats: &mut
     let (mut cluster, failpoints, harness) =
         run.start(Topology::Loopback, Some(SNAPSHOT_EVERY_ENTRIES), Timing::DEFAULT).await?;
     let world = World::new(harness)?;
-    world.recorder.note("chaos", Note::Step { name: AGES_ARE_BOUNDS.into(), ms: 0 });
     let terms_before = terms(&failpoints).await;
     let mut injector = Injector::new(&world, &mut cluster, failpoints, args.seed);
     let started = tokio::time::Instant::now();

@@ -1,19 +1,14 @@
 //! A local read is no staler than the age that it reports.
 //!
 //! A `validate` with an age of `a` must show every version of its account, and every log entry of its shard, that any
-//! client had seen `a` before the call. No fault excuses it. Releases before 0.3.0 understate the age, so the checker
-//! applies only from the step [`AGES_ARE_BOUNDS`] on.
+//! client had seen `a` before the call. No fault excuses it.
 
 use std::collections::BTreeMap;
 
 use crate::Violation;
-use crate::history::Note;
 use crate::timeline::{Op, Position, Timeline};
 
 pub const NAME: &str = "staler_than_reported";
-
-/// Name of the step that says that no node runs a release before 0.3.0.
-pub const AGES_ARE_BOUNDS: &str = "ages_are_bounds";
 
 /// A sequence of states, whose numbers only grow.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,8 +18,6 @@ enum Sequence<'a> {
 }
 
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
-    let is_marker = |note: &Note| matches!(note, Note::Step { name, .. } if name == AGES_ARE_BOUNDS);
-    let from = timeline.notes.iter().find(|(.., note)| is_marker(note)).map_or(Position::MAX, |(_, at, _)| *at);
     let mut replies: Vec<&Op<'_>> = timeline.operations.iter().filter(|op| op.answer().is_some()).collect();
     replies.sort_by_key(|op| op.done);
     // Per sequence, each reply that showed a higher number than all before it.
@@ -36,7 +29,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
             let highs = highs.entry(sequence).or_default();
             match highs.get(highs.partition_point(|(high, _)| *high <= number)) {
                 Some(_) if op.answer().is_none_or(|answer| answer.age_ms.is_none()) => {}
-                Some((_, first)) if !timeline.judges(NAME, op.call < from || is_recovered(first)) => {}
+                Some((_, first)) if !timeline.judges(NAME, is_recovered(first)) => {}
                 Some((newer, first)) => found.extend(check_age(number, op, *newer, first, sequence)),
                 None if highs.last().is_none_or(|(high, _)| *high < number) => highs.push((number, op)),
                 None => {}
@@ -74,6 +67,7 @@ fn check_age(number: u64, read: &Op<'_>, newer: u64, first: &Op<'_>, sequence: S
 mod tests {
     use super::*;
     use crate::checkers::testing::*;
+    use crate::history::Note;
     use crate::history::{Answer, Level, Operation};
 
     fn read(history: &mut HistoryBuilder, (version, log_index): (u64, u64), age_ms: u64) {
@@ -87,7 +81,6 @@ mod tests {
     /// Version 3 and log index 20 are seen, and `between` takes 4 s. Then a read shows `state`.
     fn read_later(state: (u64, u64), age_ms: u64, between: impl Fn(&mut HistoryBuilder)) -> Vec<String> {
         let mut history = HistoryBuilder::base();
-        history.note(Note::Step { name: AGES_ARE_BOUNDS.into(), ms: 0 });
         read(&mut history, (3, 20), 0);
         between(&mut history);
         read(&mut history, state, age_ms);
