@@ -171,7 +171,11 @@ fn parse(words: impl IntoIterator<Item: Into<std::ffi::OsString> + Clone>) -> Re
     <Args as clap::Args>::augment_args(clap::Command::new("ctl")).try_get_matches_from(words)
 }
 
-pub async fn run(args: Args) -> anyhow::Result<()> {
+pub fn run(args: Args) -> anyhow::Result<()> {
+    kindred_process::runtime(1)?.block_on(run_in_time(args))
+}
+
+async fn run_in_time(args: Args) -> anyhow::Result<()> {
     match &args.command {
         // The console and the events run until they are stopped, and a recovery works offline.
         Command::Console(_) | Command::Events(_) | Command::Recover(_) => dispatch(args).await,

@@ -43,7 +43,11 @@ fn absolute_url(text: &str) -> Result<String, &'static str> {
 }
 
 /// Prints only the token, or the headers that carry it, to standard output, and its lifetime to standard error.
-pub async fn run(args: Args) -> anyhow::Result<()> {
+pub fn run(args: Args) -> anyhow::Result<()> {
+    kindred_process::runtime(1)?.block_on(renew(args))
+}
+
+async fn renew(args: Args) -> anyhow::Result<()> {
     let client = args.nodes.client()?;
     let mut file = KeyFile::open(&args.keys).map_err(Exit::usage)?;
     let (device, account, session) = kindred_connect::linked_device(&client, &mut file).await?;

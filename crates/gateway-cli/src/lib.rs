@@ -3,7 +3,7 @@
 mod address_file;
 mod flags;
 mod links;
-pub mod memory;
+mod memory;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -78,7 +78,12 @@ impl Args {
 }
 
 /// Serves until SIGTERM or SIGINT.
-pub async fn run(args: Args, build: Build) -> anyhow::Result<()> {
+pub fn run(args: Args, build: Build) -> anyhow::Result<()> {
+    memory::keep_unused_pages_free();
+    kindred_process::runtime(0)?.block_on(serve(args, build))
+}
+
+async fn serve(args: Args, build: Build) -> anyhow::Result<()> {
     let hangup = Arc::new(Notify::new());
     signals::install(Hangup::Notifies(hangup.clone()))?;
     let mut config = args.config.into_config(args.links.link_url.clone()).map_err(Exit::usage)?;

@@ -180,24 +180,22 @@ fn main() -> ExitCode {
     })
 }
 
+/// No other crate exposes a future here, because it would be compiled in this crate, and with its optimization level.
 fn run(command: Command) -> anyhow::Result<()> {
     match command {
-        Command::Setup(args) => runtime(1)?.block_on(setup::run(*args)),
-        Command::Agent(args) => runtime(1)?.block_on(agent::run(args, build())),
+        Command::Setup(args) => setup::run(*args),
+        Command::Agent(args) => agent::run(args, build()),
         Command::Serve(args) => kindred_serve::run(args, build()),
         Command::Dev(args) => runtime(1)?.block_on(dev::run(args)),
         Command::Demo(args) => tools::exec("demo", &args.arguments),
         Command::Chaos(args) => tools::exec("chaos", &args.arguments),
-        Command::Phone(args) => runtime(1)?.block_on(phone::run(args)),
-        Command::Companion(args) => runtime(1)?.block_on(companion::run(args)),
-        Command::Token(args) => runtime(1)?.block_on(token::run(args)),
-        Command::Gateway(args) => {
-            kindred_gateway_cli::memory::keep_unused_pages_free();
-            runtime(0)?.block_on(kindred_gateway_cli::run(*args, build()))
-        }
-        Command::Edge(args) => runtime(0)?.block_on(kindred_sidecar::run(args, build())),
-        Command::Probe(args) => runtime(1)?.block_on(kindred_probe::run(*args, build())),
-        Command::Ctl(args) => runtime(1)?.block_on(kindred_ctl::run(args)),
+        Command::Phone(args) => phone::run(args),
+        Command::Companion(args) => companion::run(args),
+        Command::Token(args) => token::run(args),
+        Command::Gateway(args) => kindred_gateway_cli::run(*args, build()),
+        Command::Edge(args) => kindred_sidecar::run(args, build()),
+        Command::Probe(args) => kindred_probe::run(*args, build()),
+        Command::Ctl(args) => kindred_ctl::run(args),
         Command::Bench(args) => tools::exec("bench", &args.arguments),
         Command::Sim(args) => tools::exec("sim", &args.arguments),
         Command::Recover(args) => kindred_ctl::disaster_recovery::run(&args),

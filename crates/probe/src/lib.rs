@@ -37,7 +37,11 @@ use self::flags::Config;
 pub use self::http_client::{http_client, read_body};
 use self::round::Round;
 
-pub async fn run(args: Args, build: Build) -> anyhow::Result<()> {
+pub fn run(args: Args, build: Build) -> anyhow::Result<()> {
+    kindred_process::runtime(1)?.block_on(probe(args, build))
+}
+
+async fn probe(args: Args, build: Build) -> anyhow::Result<()> {
     signals::install(Hangup::Stops)?;
     let config = args.config().map_err(Exit::usage)?;
     if args.lifeline {

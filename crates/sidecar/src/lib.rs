@@ -102,7 +102,11 @@ pub struct Args {
 }
 
 /// Serves until SIGTERM or SIGINT.
-pub async fn run(args: Args, build: Build) -> anyhow::Result<()> {
+pub fn run(args: Args, build: Build) -> anyhow::Result<()> {
+    kindred_process::runtime(0)?.block_on(serve(args, build))
+}
+
+async fn serve(args: Args, build: Build) -> anyhow::Result<()> {
     let reload = Arc::new(Notify::new());
     signals::install(Hangup::Notifies(reload.clone()))?;
     let logs = kindred_config::Telemetry { log: args.log.clone(), ..Default::default() };

@@ -68,7 +68,11 @@ pub struct Args {
 }
 
 /// Links this device, or prints its session if it is already linked.
-pub async fn run(args: Args) -> anyhow::Result<()> {
+pub fn run(args: Args) -> anyhow::Result<()> {
+    kindred_process::runtime(1)?.block_on(act(args))
+}
+
+async fn act(args: Args) -> anyhow::Result<()> {
     signals::install(Hangup::Stops)?;
     // Waiting for the owner takes long enough that the client must outlast an election or a restart.
     let retry_policy = RetryPolicy { attempts: 60, ..RetryPolicy::default() };

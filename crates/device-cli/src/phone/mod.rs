@@ -241,7 +241,11 @@ impl Command {
     }
 }
 
-pub async fn run(args: Args) -> anyhow::Result<()> {
+pub fn run(args: Args) -> anyhow::Result<()> {
+    kindred_process::runtime(1)?.block_on(act(args))
+}
+
+async fn act(args: Args) -> anyhow::Result<()> {
     let client = args.command.client(args.nodes.client()?.with_labels(ClientLabels::default()));
     let output = args.output;
     if let Command::Register { account, home, name } = &args.command {

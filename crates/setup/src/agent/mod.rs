@@ -51,7 +51,11 @@ struct Agent {
     machine_list: tokio::sync::Mutex<()>,
 }
 
-pub async fn run(Args { layout, lifeline }: Args, build: Build) -> anyhow::Result<()> {
+pub fn run(args: Args, build: Build) -> anyhow::Result<()> {
+    kindred_process::runtime(1)?.block_on(serve(args, build))
+}
+
+async fn serve(Args { layout, lifeline }: Args, build: Build) -> anyhow::Result<()> {
     signals::install(Hangup::Stops)?;
     let deployment = Deployment::load(&layout)?;
     server::init(&Default::default(), server::Component::Agent, &build, None)?;

@@ -56,7 +56,11 @@ enum Command {
     Restore(Box<restore::Args>),
 }
 
-pub async fn run(Args { command, layout, output, create }: Args) -> anyhow::Result<()> {
+pub fn run(args: Args) -> anyhow::Result<()> {
+    kindred_process::runtime(1)?.block_on(dispatch(args))
+}
+
+async fn dispatch(Args { command, layout, output, create }: Args) -> anyhow::Result<()> {
     match command {
         None => create::run(&layout, create, output).await,
         Some(Command::Status(args)) => status::run(&layout, &args, output).await,

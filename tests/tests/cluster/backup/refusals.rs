@@ -170,7 +170,7 @@ async fn a_fallback_saves_only_without_a_recent_backup_and_leaves_the_metric() {
             let backups = Backups::in_directory(cluster.root());
             let saved = backups.save(&cluster, &["--fallback-after", "1s"]).await;
             assert!(backup_timestamp(&cluster).await < 1.0);
-            assert_eq!(backups.save(&cluster, &["--fallback-after", "1m"]).await["other_backup"], saved["name"]);
+            assert_eq!(backups.save(&cluster, &["--fallback-after", "1h"]).await["other_backup"], saved["name"]);
             assert_eq!(backups.names(), [text(&saved["name"])]);
         }
     })

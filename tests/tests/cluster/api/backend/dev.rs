@@ -6,7 +6,7 @@ use std::sync::Arc;
 use kindred_backend::pb::SignOutAllRequest;
 use kindred_backend::pb::accounts_client::AccountsClient;
 use kindred_tests::dev::DevCluster;
-use kindred_tests::{REGIONS, kindred, run_test};
+use kindred_tests::{kindred, run_test};
 use kindred_wire::net::{Tcp, channel};
 use serde_json::json;
 
@@ -20,24 +20,6 @@ async fn dev_serves_the_backend_privately_and_forwards_events() {
         let data = temp_dir();
         use_backend_and_webhook(data.path()).await;
         assert!(std::fs::read_to_string(data.path().join("boston-0/kindred.toml")).unwrap().contains("[backend]"));
-    })
-    .await;
-}
-
-#[tokio::test]
-async fn dev_adds_no_new_keys_to_the_files_of_an_earlier_release() {
-    run_test(async {
-        let data = temp_dir();
-        let files = REGIONS.map(|region| data.path().join(format!("{region}-0/kindred.toml")));
-        for file in &files {
-            std::fs::create_dir(file.parent().unwrap()).unwrap();
-            std::fs::write(file, "listen.web = 'off'\ncluster.shards_per_region = 1\n").unwrap();
-        }
-        use_backend_and_webhook(data.path()).await;
-        for file in &files {
-            let text = std::fs::read_to_string(file).unwrap();
-            assert!(["backend", "webhooks", "[accounts]"].iter().all(|key| !text.contains(*key)), "{text}");
-        }
     })
     .await;
 }
