@@ -88,14 +88,14 @@ export type GetNonceReply = Message<"kindred.session.v1.GetNonceReply"> & {
   firstSlot: number;
 
   /**
-   * 0 if the reply must not be reused, and from release 0.2.0.
+   * 0 if the reply must not be reused.
    *
    * @generated from field: uint32 slot_count = 3;
    */
   slotCount: number;
 
   /**
-   * The cluster id, as from GetCluster. Empty if this node does not know it yet, and from release 0.2.0.
+   * The cluster id, as from GetCluster. Empty if this node does not know it yet.
    *
    * @generated from field: bytes cluster = 4;
    */
@@ -118,7 +118,7 @@ export const Nonces: GenService<{
   /**
    * Returns a nonce for the next proof about a subject. This saves the signed call that NONCE_STALE would answer. It
    * needs no proof and looks nothing up, so the reply does not reveal whether the ticket or account exists. After any
-   * failure, sign without a nonce. A node of release 0.1.0 answers UNIMPLEMENTED.
+   * failure, sign without a nonce.
    *
    * @generated from rpc kindred.session.v1.Nonces.GetNonce
    */
