@@ -73,10 +73,10 @@ impl<'a> HeldTickets<'a> {
         }
     }
 
-    /// Like [`Self::explains`], for a reply to GetTicket.
+    /// Like [`Self::explains`], for a reply to GetTicket. A deposed leader gives a stale one from its memory.
     pub fn explains_lookup(&self, expectation: &Expectation) -> bool {
-        let Claim::Ticket { id, state, .. } = &expectation.claim else { return false };
-        self.may_be_in(&id.to_string(), state, expectation.span)
+        let Claim::Ticket { id, state, when, .. } = &expectation.claim else { return false };
+        self.may_have_been_in(&id.to_string(), state, expectation.span, *when)
     }
 
     /// A new ticket is missing only if its QR code was not in the log, and its own shard has lost its leader.
@@ -119,10 +119,14 @@ impl<'a> HeldTickets<'a> {
 
     /// Whether the ticket may have been in memory in this state during the call. One that has ended is never scanned.
     fn may_be_in(&self, id: &str, state: &str, span: Span) -> bool {
+        self.may_have_been_in(id, state, span, When::During)
+    }
+
+    fn may_have_been_in(&self, id: &str, state: &str, span: Span, when: When) -> bool {
         let stays_unscanned = || self.stored(id, span, When::After).flatten().all(Ticket::is_unscanned);
         let is_cancel = |op: &Operation| matches!(op, Operation::Cancel { ticket } if ticket == id);
         self.opened.contains_key(id)
-            && self.stored(id, span, When::During).any(|ticket| ticket.is_none())
+            && self.stored(id, span, when).any(|ticket| ticket.is_none())
             && match state {
                 "OPEN" => true,
                 "CANCELLED" => self.was_called(span, is_cancel) && stays_unscanned(),
