@@ -129,6 +129,28 @@ fn assert_has_acknowledged_writes(fixtures: &Fixtures, dev: &DevCluster) {
     }
 }
 
+/// A disaster recovery empties the timelines, so this asks for the sessions and the tombstones.
+fn assert_has_acknowledged_sessions(fixtures: &Fixtures, dev: &DevCluster) {
+    for writes in fixtures.answers("acknowledged").chunk_by(|a, b| a["account"] == b["account"]) {
+        let ctl = |command: &str| {
+            fixtures.json(dev, &format!("ctl account {} {command}", writes[0]["account"].as_str().unwrap())).to_string()
+        };
+        let sessions =
+            |change| writes.iter().filter(move |it| it["change"] == change).map(|it| it["session"].as_str().unwrap());
+        let shown = ctl("sessions");
+        for session in sessions("added") {
+            if sessions("ended").any(|ended| ended == session) {
+                assert!(
+                    ctl(&format!("why {session}")).contains("USER_UNLINKED_FROM_PRIMARY"),
+                    "{session} has no tombstone"
+                );
+            } else {
+                assert!(shown.contains(session), "{session} is not in {shown}");
+            }
+        }
+    }
+}
+
 /// A snapshot or a rebuild would hide a difference, so every replica must have applied the log itself.
 async fn assert_checksums_are_equal(dev: &DevCluster) {
     for address in dev.addresses("operations") {
@@ -167,7 +189,7 @@ async fn assert_acknowledged_writes_survive(change: fn(&Fixtures)) {
             hold_stored_addresses(&fixtures).await;
             change(&fixtures);
             let dev = start(&fixtures).await;
-            assert_has_acknowledged_writes(&fixtures, &dev);
+            assert_has_acknowledged_sessions(&fixtures, &dev);
             dev.stop().await.unwrap();
         }
     })
