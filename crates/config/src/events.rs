@@ -116,8 +116,20 @@ mod tests {
             ("https://app.example/hook?key=a@s3cret", "https://***?***"),
             ("ann:s3cret@app.example", "***@app.example"),
         ] {
-            let webhook = Webhook { url: url.into(), secret: PathBuf::new(), ca: None, types: Vec::new() };
-            assert_eq!(serde_json::json!(webhook)["url"], shown);
+            assert_eq!(without_secrets(url), shown);
         }
+    }
+
+    #[test]
+    fn config_show_hides_them() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let peers = [("a".into(), "a:1".into())].into();
+        let mut config = Config::new("a", "eu", "/a".into(), vec!["eu".into()], peers, "/kek".into()).unwrap();
+        let url = "https://app.example/hook?key=s3cret".into();
+        config.webhooks.insert("app".into(), Webhook { url, secret: "/secret".into(), ca: None, types: Vec::new() });
+        std::fs::write(&file, config.to_toml().unwrap()).unwrap();
+        let (_, entries) = Config::explain(file.path(), &Default::default()).unwrap();
+        let shown = entries.iter().find(|entry| entry.key == "webhooks.app.url").unwrap();
+        assert_eq!(shown.value, "https://app.example/hook?***");
     }
 }

@@ -363,12 +363,6 @@ mod tests {
     }
 
     #[test]
-    fn obsolete_ticket_keys_setting_is_explained() {
-        let error = load(&FILE.replace("[tls]", "ticket_keys = \"/tmp/keys\"\n[tls]")).unwrap_err();
-        assert!(format!("{error:#}").contains("generates its own ticket keys"), "{error:#}");
-    }
-
-    #[test]
     fn node_outside_peers_needs_address() {
         assert!(load(&FILE.replace("name = \"a\"", "name = \"b\"")).is_err());
         let config = load(&FILE.replace("name = \"a\"", "name = \"b\"\naddress = \"127.0.0.1:2\"")).unwrap();

@@ -6,7 +6,9 @@ use kindred_process::text::printable;
 use kindred_reports::records::describe_tombstone;
 use kindred_wire::pb::session::v1::EndReason;
 use kindred_wire::reason::Reason;
-use kindred_wire::status::{EXPECTED, POLICY_VERSION, WHY, metadata, root_cause, tombstone};
+use kindred_wire::status::{
+    EXPECTED, INCIDENT, INCIDENT_MESSAGE, POLICY_VERSION, WHY, metadata, root_cause, tombstone,
+};
 use kindred_wire::tls::TlsFailure;
 
 use crate::is_retryable;
@@ -41,6 +43,12 @@ pub fn rpc_error(operation: &str, error: &Error) -> anyhow::Error {
     let code = if is_retryable(reason) { exit::UNAVAILABLE } else { exit::REFUSED };
     let metadata = error.status().map(metadata).unwrap_or_default();
     let sent = error.status().map_or(reason.advice(), tonic::Status::message);
+    // The node's message names the call's metadata, which is a flag here.
+    let unconfirmed = metadata.get(INCIDENT).zip(metadata.get(INCIDENT_MESSAGE));
+    let unconfirmed = unconfirmed.filter(|_| reason == Reason::IncidentFrozen).map(|(id, text)| {
+        format!("incident {id} is open ({text}); wait, or run the command again with --confirm-incident {id}")
+    });
+    let sent = unconfirmed.as_deref().unwrap_or(sent);
     let (details, explanation) = match metadata.get(WHY) {
         Some(why) => (String::new(), if sent == reason.advice() { why.as_str() } else { sent }),
         None => (details(error), sent),

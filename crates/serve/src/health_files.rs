@@ -131,22 +131,22 @@ mod tests {
     }
 
     #[test]
-    #[cfg(target_os = "linux")]
-    fn a_full_disk_keeps_the_old_files_and_the_next_save_catches_up() {
+    fn a_failed_write_keeps_the_old_files_and_the_next_save_catches_up() {
         let dir = tempfile::tempdir().unwrap();
         let (mut files, mut history) = HealthFiles::load(dir.path());
         let stored = || HealthFiles::load(dir.path()).1.by_node(0..3_600_000)[0].sign_outs["SELF_LOGOUT"];
         history.save("a", &minute(1));
         files.write(&history).unwrap();
 
-        let temporary = dir.path().join(DIRECTORY).join("new");
-        std::os::unix::fs::symlink("/dev/full", &temporary).unwrap();
         history.save("a", &minute(2));
         history.compact("a", 86_400_000);
-        assert_eq!(files.write(&history).unwrap_err().kind(), io::ErrorKind::StorageFull);
+        let mut paths = history.records().keys().map(|id| dir.path().join(DIRECTORY).join(file_name(id)));
+        let obstacle = paths.find(|path| !path.exists()).unwrap();
+        fs::create_dir(&obstacle).unwrap();
+        assert_eq!(files.write(&history).unwrap_err().kind(), io::ErrorKind::IsADirectory);
         assert_eq!(stored(), 1);
 
-        fs::remove_file(temporary).unwrap();
+        fs::remove_dir(obstacle).unwrap();
         files.write(&history).unwrap();
         assert_eq!(stored(), 2);
     }

@@ -55,7 +55,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ),
     (
         "setup",
-        "backend backup client config connect core gateway gateway-cli health node probe process reports serve telemetry wire",
+        "backend backup client config connect core gateway gateway-cli health node probe process reports serve \
+         telemetry wire",
     ),
     // `bench` and `chaos` only with the `tools` feature.
     (

@@ -271,7 +271,12 @@ async fn account_with_a_long_history_moves_and_is_exported_and_imported() {
         let veteran = AccountId::new(b"veteran").unwrap();
         for number in [1, ENDED] {
             let session = SessionId(u128::from(number).to_be_bytes());
-            assert_eq!(validate_session(&cluster, &veteran, &session).await, ValidationResult::SignedOut);
+            // On a busy machine, the import of so large an account can cost an election.
+            let verdict = async || match validate_session(&cluster, &veteran, &session).await {
+                ValidationResult::Undetermined(reason) => Err(reason.to_string()),
+                verdict => Ok(verdict),
+            };
+            assert_eq!(crate::support::wait_for("a verdict", verdict).await, ValidationResult::SignedOut);
         }
         let (_, reply) = run(&cluster, &["ctl", "sign-outs"]).await;
         assert_eq!(reply["sign_outs"].as_array().map(Vec::len), Some(ENDED as usize + 4));

@@ -50,7 +50,7 @@ async fn init_forms_a_cluster_once_every_peer_is_empty_and_reachable() {
         std::fs::write(cluster.path("keys"), keys + "founds until 8589934592\n").unwrap();
         (0..3).for_each(|node| cluster.configure(node, 3, "window", "directory = 'tls/node'"));
 
-        cluster.time_out(&init(&cluster, &[0], "1s"), &["no cluster after 1.0 s", "no response"]).await;
+        cluster.time_out(&init(&cluster, &[0], "1s"), &["no cluster after 1 s", "no response"]).await;
         cluster.nodes[..2].iter_mut().for_each(|node| node.spawn().unwrap());
         wait_unready(&cluster.nodes[0].operations, "no connection to node c").await;
         wait_unready(&cluster.nodes[1].operations, "no connection to node c").await;

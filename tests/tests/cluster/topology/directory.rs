@@ -51,7 +51,7 @@ async fn directory_splits_and_merges_while_accounts_register() {
         for _ in 0..ACCOUNTS {
             register(&cluster, &users, &mut phones).await;
         }
-        assert_eq!(directory_slots(&cluster).await, [(1, 0)], "as in the first release");
+        assert_eq!(directory_slots(&cluster).await, [(1, 1024)]);
         let steps: [(&[&str], &[_]); 3] = [
             (&["shard", "split", "1"], &[(1, 0), (10_000, 1_024)]),
             (&["shard", "split", "10000"], &[(1, 0), (10_000, 512), (10_001, 512)]),

@@ -109,9 +109,9 @@ fn claim_that_follows_a_lost_deletion_is_replaced_by_one_that_can_be_used() {
 }
 
 #[test]
-fn repeated_deletion_has_its_events_from_cluster_version_3() {
+fn repeated_deletion_has_its_events_also_in_data_that_the_recovery_migrates() {
     let (claims, registers) = succession();
-    for (version, count) in [(2, 0), (3, 2)] {
+    for version in [2, ClusterVersion::PREVIOUS.0] {
         let disk = Disk::new(0).log(METADATA, 1, claims[..3].to_vec()).log(HOME, 1, registers[..1].to_vec());
         let format = DataFormat { version: ClusterVersion(version), ..DataFormat::default() };
         disk.store_identity(format, CLUSTER, Incarnations::default());
@@ -120,7 +120,7 @@ fn repeated_deletion_has_its_events_from_cluster_version_3() {
             Some(Record::Events(batch)) => batch.events,
             _ => Vec::new(),
         };
-        assert_eq!(events.len(), count);
+        assert_eq!(events.len(), 2);
         assert!(events.last().is_none_or(|event| matches!(event.kind, EventKind::AccountDeleted(_))));
     }
 }

@@ -136,7 +136,7 @@ impl Refusal {
     }
 }
 
-/// `in step`, `0.3 s ahead` or `4 min 20 s behind`.
+/// `in step`, `300 ms ahead` or `4 min 20 s behind`.
 pub fn clock_offset(offset_ms: i64) -> String {
     match offset_ms.unsigned_abs() {
         0..IN_STEP_MS => "in step".to_owned(),
@@ -222,7 +222,7 @@ mod tests {
         let expected = [
             "missing without a clean stop: gateway b",
             "several processes have one name: gateway a",
-            "clocks are 4.0 s apart: node y",
+            "clocks are 4 s apart: node y",
         ];
         assert_eq!(Vec::from_iter(findings(&list).into_iter().map(|finding| finding.message)), expected);
     }

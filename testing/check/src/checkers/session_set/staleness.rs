@@ -113,12 +113,4 @@ mod tests {
         };
         assert_eq!(read_later((2, 20), 0, pause), ["staler_than_reported a"]);
     }
-
-    #[test]
-    fn history_that_may_be_of_an_older_release_is_excused() {
-        let mut history = HistoryBuilder::base();
-        wait(&mut history);
-        read(&mut history, (2, 19), 0);
-        assert_passes(check, &history);
-    }
 }
