@@ -16,6 +16,7 @@ mod cluster;
 mod events;
 #[cfg(test)]
 mod fuzz;
+mod legacy;
 mod limits;
 mod load;
 mod node;

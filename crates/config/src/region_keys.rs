@@ -20,8 +20,6 @@ const HEAD_PREFIX: &str = "kindred-key-encryption-keys ";
 const FILE_BYTES_MAX: u64 = 64 << 10;
 /// Maximum keys per region: one that encrypts, plus older ones that are still needed to decrypt.
 const KEYS_MAX: usize = 4;
-/// The start of a line that key files of earlier releases have. It has no effect.
-const IGNORED_KEYWORDS: [&str; 2] = ["founds", "until"];
 
 fn check_region(key: &str, region: &str) -> anyhow::Result<()> {
     if region == ANY_REGION { Ok(()) } else { check_name(key, region) }
@@ -93,7 +91,7 @@ impl KekFile {
 
     fn parse_line(&mut self, line: &str) -> anyhow::Result<()> {
         let words: Vec<_> = line.split_whitespace().collect();
-        if words.starts_with(&IGNORED_KEYWORDS) {
+        if crate::legacy::is_bootstrap_deadline(&words) {
             return Ok(());
         }
         let key = words.get(1).and_then(|word| unhex(word)).and_then(|bytes| <[u8; 32]>::try_from(bytes).ok());

@@ -10,6 +10,8 @@
 //! | `Entry::is_compact` is false | Any version, in a cluster that began at 1 | Replies inside the ticket |
 //! | `Command::Open` has no terms | The same | Terms. `Command::Expire` ends such tickets |
 //!
+//! `Repair::Readmit` occurs only in stored entries, and in those that the last release proposes.
+//!
 //! A registry step is applied at the cluster version that the registry had then, which the functions here interpret.
 
 use std::collections::BTreeMap;

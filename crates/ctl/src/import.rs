@@ -23,6 +23,7 @@ use tokio::time::Instant;
 
 use super::export::{PROGRESS_INTERVAL, format_account, id_setting};
 use super::file::{Error, Extent, Next, Reader};
+use super::legacy;
 
 /// Maximum number of refusals printed individually in table output.
 const PRINTED_REFUSALS_MAX: u64 = 20;
@@ -85,12 +86,7 @@ impl Preflight {
                 self.target
             )
         });
-        let no_deleted = self.extent.omits_deleted.then(|| {
-            format!(
-                "{file} may lack deleted accounts, because release 0.1.0 took part in the export. Their ids can be \
-                 registered again in this cluster. To prevent that, upgrade the source and export again"
-            )
-        });
+        let no_deleted = self.extent.omits_deleted.then(|| legacy::missing_deleted_warning(&file));
         other_id.into_iter().chain(no_deleted).collect()
     }
 }
@@ -103,8 +99,7 @@ pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result
     }
     let reader = Reader::open(&args.file).map_err(Exit::usage)?;
     let target = if info.instance == 0 { cluster.to_string() } else { format!("{cluster}/{}", info.instance) };
-    // Release 0.1.0 skips deleted accounts, so its checkpoint must not count for a file that has some.
-    let export_id = hex(&reader.header.export_id) + if checked.deleted > 0 { "+deleted" } else { "" };
+    let export_id = hex(&reader.header.export_id) + legacy::checkpoint_suffix(checked.deleted);
     let mut progress = Progress::open(args, export_id, target)?;
     let preflight =
         Preflight { extent: checked, source: ClusterId::from_slice(&reader.header.cluster), target: cluster };

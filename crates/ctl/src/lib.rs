@@ -21,6 +21,7 @@ mod incident;
 mod incident_report;
 mod init;
 mod keys;
+mod legacy;
 mod nodes;
 mod observe;
 mod pairing_health;

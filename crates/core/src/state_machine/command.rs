@@ -37,8 +37,7 @@ pub struct Entry {
     pub steady_wall_ms: u64,
     /// Seed from which each command's randomness is derived.
     pub entropy: [u8; 32],
-    /// Whether new sessions get a status-list index. False in entries written before status lists existed, so that
-    /// every release applies them identically.
+    /// Always true, and without effect. The last release reads it.
     pub assigns_status_indexes: bool,
     /// Whether the tickets that this entry opens are compact (`docs/design/pairing.md`). False only in [old
     /// entries](crate::legacy).

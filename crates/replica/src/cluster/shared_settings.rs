@@ -56,6 +56,14 @@ pub fn check_data_dir(
     if let Some(conflict) = settings.clone().with_regions_of(recorded).conflict(recorded) {
         return Err(Error::SettingChanged(conflict.describe("in the configuration", "in the data directory")));
     }
+    if let Some(shard) = legacy::unstored_shard(engine, &stored.format, map)? {
+        return Err(Error::SettingChanged(format!(
+            "the data directory lacks shard {shard}, which exists with {} regions in cluster.regions and \
+             cluster.shards_per_region = {}",
+            map.regions.len(),
+            map.initial_per_region
+        )));
+    }
     match legacy::unconfigured_shard(engine, &stored.format, map)? {
         Some(shard) => Err(Error::SettingChanged(format!(
             "the data directory holds shard {shard}, which does not exist with {} regions in cluster.regions and \

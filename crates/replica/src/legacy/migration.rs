@@ -9,7 +9,7 @@
 //! tries a rolling upgrade can still go back.
 //!
 //! **Invariant:** the migration is one synced write, and a migrated node exchanges no entry, vote or snapshot with a
-//! node that is not migrated (I25).
+//! node whose cluster is below the previous version (I25).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,6 +27,7 @@ use kindred_wire::token::signing::Vault;
 
 use super::{format_of, raised, records_regions};
 use crate::error::Error;
+use crate::identity::hello::Hello;
 use crate::identity::incarnation::{Incarnation, Incarnations};
 use crate::identity::{DataFormat, StoredIdentity};
 use crate::replica::keyring::stored_keyring;
@@ -34,16 +35,28 @@ use crate::state::stored::stored_record;
 use crate::transport::inquiry::inquire;
 use crate::transport::reports::is_in_window;
 
-/// What the migration to cluster version 4 changes in an incarnation's tag. All nodes must arrive at the same tag.
-const TAG_CHANGE: u64 = u64::from_be_bytes(*b"migrate4");
+/// The high half of every tag that was migrated to cluster version 4. All nodes must arrive at the same tag, also one
+/// that has learnt the migrated tag from a peer.
+const MIGRATED: u32 = u32::from_be_bytes(*b"mig4");
 
 fn migrated(incarnation: Incarnation) -> Incarnation {
-    Incarnation { tag: incarnation.tag ^ TAG_CHANGE, ..incarnation }
+    Incarnation { tag: u64::from(MIGRATED) << 32 | incarnation.tag & u64::from(u32::MAX), ..incarnation }
 }
 
 /// Whether two data directories hold one history, of which one may have been migrated.
 pub(crate) fn is_same_incarnation(one: Incarnation, other: Incarnation) -> bool {
-    one == other || migrated(one) == other
+    migrated(one) == migrated(other)
+}
+
+/// Whether a peer proves that this node has changed its tag needlessly, and must take it back. That happens if the
+/// cluster had reached the previous version, but the node had not heard so and found no peer to ask.
+pub(crate) fn must_restore_tag(own: &Hello, peer: &Hello, info: &NodeInfo) -> bool {
+    let original = peer.incarnations.own;
+    own.cluster == peer.cluster
+        && !own.incarnations.is_fenced()
+        && own.incarnations.own != original
+        && own.incarnations.own == migrated(original)
+        && is_in_window(info)
 }
 
 fn is_outdated(stored: &StoredIdentity) -> bool {
@@ -132,6 +145,7 @@ impl Migration<'_> {
 
 #[cfg(test)]
 mod tests {
+    use kindred_core::cluster::version::Build;
     use kindred_core::crypto::region_keys::Purpose;
     use kindred_core::id::{ClusterId, RegionKeyId};
     use kindred_store::simulated::SimEngine;
@@ -139,6 +153,7 @@ mod tests {
     use kindred_wire::token::signing::Secret;
 
     use super::*;
+    use crate::identity::hello::FORMAT;
     use crate::identity::{ClusterIdentity, UNRECORDED};
 
     struct NoKeys;
@@ -179,6 +194,38 @@ mod tests {
         assert!(is_same_incarnation(before.incarnations.own, after.incarnations.own));
         assert_eq!(after.incarnations.own, after.incarnations.latest);
         (after.format.version, after.incarnations != before.incarnations)
+    }
+
+    #[test]
+    fn a_tag_changes_only_once() {
+        let once = migrated(Incarnation { number: 2, tag: u64::MAX });
+        assert_eq!(migrated(once), once);
+    }
+
+    #[test]
+    fn only_a_peer_at_the_previous_version_restores_the_tag() {
+        let hello = |own| Hello {
+            format: FORMAT,
+            cluster: Some(ClusterId([1; 16])),
+            node_id: 1,
+            name: "a".into(),
+            incarnations: Incarnations::new(own),
+        };
+        let at = |version| NodeInfo {
+            build: Build { supports: ClusterVersion::PREVIOUS, ..Build::current("") },
+            cluster_version: ClusterVersion(version),
+            settings: Settings::default(),
+            is_short_of_disk: false,
+            has_wrong_keys: false,
+            is_crash_looping: false,
+            archive: Default::default(),
+        };
+        let original = hello(Incarnation { number: 2, tag: 7 });
+        let changed = hello(migrated(original.incarnations.own));
+        assert!(must_restore_tag(&changed, &original, &at(4)));
+        assert!(!must_restore_tag(&changed, &original, &at(3)));
+        assert!(!must_restore_tag(&original, &changed, &at(4)));
+        assert!(!must_restore_tag(&changed, &hello(Incarnation { number: 2, tag: 8 }), &at(4)));
     }
 
     #[tokio::test]

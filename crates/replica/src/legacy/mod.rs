@@ -21,10 +21,10 @@ use kindred_store::keys;
 use kindred_wire::pb::admin::v1::{BackupRecord, BackupShardSummary};
 
 pub use self::migration::version_to_migrate;
-pub(crate) use self::migration::{Migration, is_same_incarnation};
+pub(crate) use self::migration::{Migration, is_same_incarnation, must_restore_tag};
 use crate::error::Error;
 use crate::identity::DataFormat;
-use crate::state::stored::stored_shards;
+use crate::state::stored::{stored_record, stored_shards};
 
 /// Cluster version 1 records no settings, so its regions are those of the configuration.
 pub(crate) fn records_regions(version: ClusterVersion) -> bool {
@@ -64,6 +64,20 @@ pub(crate) fn unconfigured_shard(
     }
     let is_configured = |shard| map.hosted().iter().any(|(id, _)| *id == shard);
     Ok(stored_shards(engine)?.into_iter().find(|shard| *shard < map.next_shard && !is_configured(*shard)))
+}
+
+/// A configured shard that a data directory of cluster version 1 lacks. Such a node stores every shard once it has the
+/// region keys, and the migration would record the wrong number of shards for good.
+pub(crate) fn unstored_shard(
+    engine: &dyn Engine,
+    format: &DataFormat,
+    map: &ShardMap,
+) -> Result<Option<ShardId>, Error> {
+    if format.version != ClusterVersion::INITIAL || stored_record(engine, map, &Key::RegionKeys)?.is_none() {
+        return Ok(None);
+    }
+    let stored = stored_shards(engine)?;
+    Ok(map.hosted().into_iter().map(|(shard, _)| shard).find(|shard| !stored.contains(shard)))
 }
 
 /// The registry as the balancer plans with it. In a cluster that began at version 1, only the balancer's first

@@ -13,6 +13,7 @@ use crate::host::registry::RegistryCache;
 use crate::host::running::RunningReplicas;
 use crate::identity::Identity;
 use crate::identity::hello::Hello;
+use crate::legacy;
 use crate::lifecycle::bootstrap::Bootstrap;
 use crate::transport::client::PeerPool;
 use crate::transport::frames::{Failure, Frame, Kind, PeerError};
@@ -44,6 +45,11 @@ impl Handshakes {
         let hello = Hello::decode(frame.payload.clone()).ok();
         let hello = hello.filter(|hello| frame.kind() == Kind::Hello && authenticated.may_act_as(&hello.name));
         hello.iter().for_each(|hello| identity.observe_incarnation(hello));
+        if let Some(hello) = hello.as_ref().filter(|it| legacy::must_restore_tag(&identity.hello(), it, &report.info)) {
+            let original = Some(hello.incarnations.own);
+            identity.save_incarnations(&self.bootstrap.log_writer, Vec::new(), original).await.ok()?;
+            tracing::info!(peer = hello.name, "the cluster was already finalized; this node joins it again");
+        }
         // A refused node of the same cluster gets our hello, so that it learns our incarnation.
         let same_cluster =
             hello.as_ref().is_some_and(|hello| hello.cluster.is_some() && hello.cluster == identity.cluster());

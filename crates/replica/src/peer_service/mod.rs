@@ -170,7 +170,11 @@ impl PeerStream {
         match frame.kind() {
             Kind::Hello | Kind::Ping | Kind::Form | Kind::MayRebuild => self.service.identity.is_compatible(caller),
             kind if self.decommissioned_at.is_some() && !FORWARDING.contains(&kind) => false,
-            _ => caller.cluster.is_some() && caller.cluster == self.service.identity.cluster(),
+            // This node may have joined another incarnation since the handshake.
+            _ => {
+                let identity = &self.service.identity;
+                caller.cluster.is_some() && caller.cluster == identity.cluster() && identity.is_compatible(caller)
+            }
         }
     }
 

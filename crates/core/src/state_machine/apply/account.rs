@@ -228,11 +228,8 @@ impl Tx<'_> {
         }
     }
 
-    /// Allocates the shard's next status-list index; 0 if this entry assigns none.
+    /// Allocates the shard's next status-list index.
     pub(super) fn next_status_index(&mut self) -> u64 {
-        if !self.assigns_status_indexes {
-            return 0;
-        }
         self.shard.last_status_index += 1;
         self.shard.last_status_index
     }

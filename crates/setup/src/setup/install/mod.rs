@@ -8,6 +8,7 @@ mod compose;
 pub(super) mod configuration;
 mod generated;
 pub(super) mod identity;
+mod legacy;
 mod memory;
 pub(super) mod overrides;
 mod owners;

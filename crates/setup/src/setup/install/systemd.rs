@@ -57,11 +57,7 @@ pub(super) fn write(deployment: &Deployment, memory: Memory, generated: &mut Gen
             files::remove(&path)?;
         }
     }
-    // Release 0.4.0 wrote this, and with it a volume that is missing at boot delays the agent.
-    let drop_in = local_unit(Service::Agent).with_added_extension("d").join("backups.conf");
-    if generated.is_unedited(&drop_in) {
-        files::remove(&drop_in)?;
-    }
+    super::legacy::remove_backups_drop_in(&local_unit(Service::Agent), generated)?;
     write_caddy_drop_in(deployment.shared.proxy, memory, generated)
 }
 
