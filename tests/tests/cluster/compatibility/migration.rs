@@ -7,7 +7,7 @@ use kindred_core::cluster::version::ClusterVersion;
 use kindred_replica::legacy::version_to_migrate;
 use kindred_rocks::RocksEngine;
 use kindred_store::codec::{Kind, VERSIONED_IDENTITY_FORMAT, unwrap_record_as, wrap_record_as};
-use kindred_store::engine::{Column, Durability, Engine as _, Write};
+use kindred_store::engine::{Column, Durability, Engine as _, Read as _, Write};
 use kindred_store::keys;
 use kindred_tests::cluster::make_certificates;
 use kindred_tests::{kindred, run_long_test};

@@ -388,7 +388,7 @@ export const GatewayStandingSchema: GenMessage<GatewayStanding> = /*@__PURE__*/
  */
 export enum GatewayState {
   /**
-   * It is silent, but a node to which it may report is down, has just returned or is of an earlier release.
+   * It is silent, but a node to which it may report is down or has just returned.
    *
    * @generated from enum value: GATEWAY_STATE_UNSPECIFIED = 0;
    */
