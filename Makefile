@@ -235,9 +235,10 @@ test-firefox: build $(NPM_PACKAGES) ### test the demo app in Firefox
 	@KINDRED_BROWSER=firefox npm --prefix web test
 	@KINDRED_BROWSER=firefox npm --prefix web run test:slow
 
-check: check-python check-web check-site ### run the formatters and linters, and buf breaking, without changing files
+check: build check-python check-web check-site ### run the formatters and linters, and buf breaking, without changing files
 	@cargo fmt --all --check
-	@cargo clippy --workspace --all-targets -- -D warnings
+	@# The build has run clippy (scripts/rustc-wrapper), and Cargo repeats its warnings.
+	@cargo build --workspace --bins --tests --examples --message-format short 2>&1 | { ! grep -E '(^|: )(warning|error)'; }
 	@shellcheck $(LINTED_SCRIPTS)
 	@scripts/check-protos
 	@scripts/version check

@@ -158,6 +158,20 @@ fn every_changed_file_selects_existing_targets() {
 }
 
 #[test]
+fn clippy_sees_every_library() {
+    let targets = packages().into_iter().flat_map(|package| package["targets"].as_array().unwrap().clone());
+    let untested = targets.filter(|target| target["kind"][0] == "lib" && target["test"] == false);
+    assert_no_problems(untested.map(|lib| format!("{}: remove `test = false`", lib["name"])).collect());
+
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("lib.rs"), "pub fn pause() { std::thread::sleep(Default::default()) }").unwrap();
+    let mut compile = Command::new(root().join("scripts/rustc-wrapper"));
+    compile.args(["rustc", "--crate-name", "pause", "--test", "--emit=metadata", "--out-dir"]);
+    let output = compile.arg(dir.path()).arg(dir.path().join("lib.rs")).current_dir(root()).output().unwrap();
+    assert!(String::from_utf8_lossy(&output.stderr).contains("clippy::disallowed_methods"), "{output:?}");
+}
+
+#[test]
 fn only_rocks_links_rocksdb() {
     let mut problems = Vec::new();
     for package in packages() {
