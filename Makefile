@@ -171,6 +171,10 @@ test-docs: build ### run the examples in Rust documentation
 test-crate: ## run the tests of one crate: CRATE=core [FILTER=name]
 	@$(MAKE) --no-print-directory crate-$(or $(CRATE),$(error set CRATE, as in CRATE=core))
 
+# These tests run the programs, which Cargo does not know.
+crate-tests: programs
+	@$(NEXTEST) $(SHARED) --test cluster $(FILTER)
+
 crate-kindred:
 	@$(NEXTEST) $(SHARED) -E 'package(kindred)' $(FILTER)
 
@@ -302,7 +306,7 @@ tidy: ## run the repository lints
 upgrade-test: programs ### upgrade two clusters from the last release under load, and run its clients
 	@mkdir -p histories
 	@for release in $(RELEASES); do \
-		scripts/check-protos verify "$${release%=*}" "$$(dirname "$$(scripts/build-previous "$${release#*=}")")/source"; \
+		scripts/check-protos verify "$${release%=*}" "$$(scripts/build-previous --source "$${release#*=}")"; \
 	done
 	@previous=$$(scripts/build-previous $(LAST_RELEASE)); \
 		"$(KINDRED)" chaos upgrade --from "$$previous" --seed "$(SEED)" --history histories/upgrade.jsonl; \
