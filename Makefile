@@ -338,6 +338,6 @@ fuzz: ## fuzz every decoder with FUZZ_ROUNDS (50) times the inputs of `make test
 	@echo "FUZZ_ROUNDS=$(FUZZ_ROUNDS) FUZZ_SEED=$(FUZZ_SEED) make fuzz repeats this run"
 	@cargo test --workspace --quiet --no-fail-fast --tests -- fuzz
 
-bench: release ## print the tables of docs/reference/benchmarks.md, in about 25 minutes (BENCH=arguments runs one benchmark)
+bench: release ## print the tables of docs/reference/benchmarks.md, in about 50 minutes (BENCH=arguments runs one benchmark)
 	@scripts/bench-peers
 	@$(if $(BENCH),"$(RELEASE_DIR)/kindred" bench $(BENCH),scripts/bench "$(RELEASE_DIR)/kindred")

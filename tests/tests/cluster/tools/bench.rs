@@ -106,7 +106,8 @@ fn fleet_serves_every_user_of_a_storm() {
 #[test]
 fn fleet_returns_to_a_restarted_region_through_a_load_balancer() {
     let flags = "--only restart --restart-nodes --devices-per-connection 8 --public-plaintext";
-    let figures = figures(&format!("fleet {flags} {SMALL_FLEET}"));
+    // More pages than fit into the smallest memory budget of a gateway.
+    let figures = figures(&format!("fleet {flags} {}", SMALL_FLEET.replace("--pages 4", "--pages 1000")));
     assert!(figures["restart_return_s"].as_f64() > Some(0.0) && figures["device_memory_kib"].is_null(), "{figures}");
 }
 

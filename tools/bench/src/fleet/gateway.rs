@@ -22,6 +22,9 @@ use crate::harness::rounds::{System, Turn};
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Streams and connections for pairings in progress.
 const HEADROOM: usize = 1_024;
+/// The default of `--max-connections`, which also sets the memory budget. Behind a load balancer, the few connections
+/// would leave the QR pages too little.
+const CONNECTIONS_MIN: usize = 16_384;
 /// Room for the pages of a storm, however small the fleet is.
 const STREAMS_MIN: usize = 8_192;
 /// The gateway's connections to the three nodes carry about this many streams for each open file.
@@ -61,7 +64,7 @@ impl Gateway {
             format!("--address={}", cluster.gateways().join(",")),
             cluster.tls.as_ref().map_or("--plaintext".to_owned(), |dir| format!("--tls={}", dir.display())),
             format!("--trusted-proxy={LOAD_BALANCER}"),
-            format!("--max-connections={}", connections_max(args)),
+            format!("--max-connections={}", connections_max(args).max(CONNECTIONS_MIN)),
             format!("--max-streams={}", streams_max(args)),
             format!("--max-connection-age={}s", CONNECTION_AGE_MAX.as_secs()),
             format!("--max-drain-time={DRAIN_TIME}"),
