@@ -102,6 +102,8 @@ impl Fleet<'_> {
     async fn per_device(&mut self, empty: &Usage, idle: &Usage) -> anyhow::Result<()> {
         let devices = (DEVICES_PER_ACCOUNT * self.population.fleet.len()) as f64;
         let heartbeats = idle.rate_above(empty).per(devices);
+        // The nodes' background load varies by more than idle devices add.
+        let heartbeats = Cost { nodes: heartbeats.nodes.max(0.0), ..heartbeats };
         let memory_kib = idle.memory_kib.minus(empty.memory_kib).per(devices);
         self.round.record_cost(EMPTY_CPU, empty.cpu_us_per_s.per(1e3));
         self.round.record_cost(DEVICE_CPU, heartbeats);
