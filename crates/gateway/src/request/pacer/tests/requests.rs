@@ -78,6 +78,26 @@ async fn final_reason(gateway: &PublicGateway, request: http::Request<Body>) -> 
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_wave_that_exceeds_the_memory_budget_is_paced_and_evicts_nobody() {
+    let mut config = Config::new(Ownership::OpenRegistration);
+    config.limits.connections_max = 1;
+    config.limits.reconnects_max = 1;
+    let nodes = ["127.0.0.1:0".to_owned()];
+    let gateway = PublicGateway::new(config, Arc::new(Tcp), &nodes, &kindred_client::env::real()).unwrap();
+    let _stopped = gateway.0.quotas.reconnects.batch.lock().await;
+    let watch = async |number: u32| {
+        let peer = Peer::new(std::net::Ipv4Addr::from_bits(10 << 24 | number).into(), &[]);
+        let claim = gateway.0.quotas.budget.admit_proxied(peer.address, 24 * 1024);
+        let closing = CancellationToken::new();
+        let routes = axum::Router::new();
+        let response = respond(gateway.0.clone(), routes, watch_request(LIVE, 0), peer, closing, claim.clone()).await;
+        (Reason::of(&final_status(response).await), claim.is_evicted())
+    };
+    let outcomes = futures::future::join_all((0..2_000).map(watch)).await;
+    assert_eq!(outcomes.iter().filter(|outcome| **outcome != (Some(Reason::Overloaded), false)).count(), 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_client_that_does_not_read_holds_back_no_other() {
     let gateway = gateway();
     let stopped = gateway.0.quotas.reconnects.batch.lock().await;
