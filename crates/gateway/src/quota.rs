@@ -26,9 +26,8 @@ const ADDRESS_STREAMS_FACTOR: usize = 4;
 /// An address may start this many times as many streams as other requests. Behind a proxy that buffers, each of its
 /// idle devices starts one every few seconds.
 const WATCH_RATE_FACTOR: u32 = 10;
-/// The long queue has one place for this much of the budget. A waiting watch is charged up to half of it, because its
-/// token is not verified yet. With more places, a wave of returning devices would evict users' calls, and its own
-/// oldest watches just before their turn.
+/// Limits the pacer's long queue to about half of the memory budget, to which each waiting watch is charged with up to
+/// 32 KiB. A longer queue would evict users' calls, and its own oldest watches just before their turn.
 const BUDGET_BYTES_PER_QUEUED_WATCH: usize = 64 * 1024;
 
 pub(crate) struct Quotas {
