@@ -80,8 +80,8 @@ help: ## list the targets
 	@$(call list,###)
 
 env: ## print the environment for running cargo and the built programs directly: eval "$(make env)"
-	@for name in CARGO_TARGET_DIR RUSTC_WORKSPACE_WRAPPER ROCKSDB_LIB_DIR ROCKSDB_STATIC LIBCLANG_PATH \
-		BINDGEN_EXTRA_CLANG_ARGS; do \
+	@for name in CARGO_TARGET_DIR RUSTC_WORKSPACE_WRAPPER CLIPPY_CONF_DIR ROCKSDB_LIB_DIR ROCKSDB_STATIC \
+		LIBCLANG_PATH BINDGEN_EXTRA_CLANG_ARGS; do \
 		[ -z "$${!name:-}" ] || printf 'export %s=%q\n' "$$name" "$${!name}"; \
 	done
 	@printf 'export PATH=%q:"$$PATH"\n' "$(DEBUG_DIR)"

@@ -29,6 +29,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const UPLOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// Any replica uploads a change that has waited this long. It covers an upload and the report of it.
 const TAKEOVER_AFTER: Duration = Duration::from_secs(5);
+/// A replica that lacks the archive's next entry waits this long, so that one which has the entry takes over first.
+const SKIP_AFTER: Duration = Duration::from_secs(10);
 /// An upload counts as failed after this time. It is still awaited, because it may be holding a thread.
 const OVERDUE_AFTER: Duration = Duration::from_secs(10);
 /// Ticks alone are uploaded this rarely, so that an idle cluster writes few files.
@@ -168,7 +170,7 @@ impl Uploader {
         let shard = replica.shard();
         let applied = replica.state.applied_index();
         let archived = self.archived(archive, shard);
-        // Purged entries are lost to the archive. The check of its continuity finds that, and saves a backup.
+        // Entries that no replica has are lost to the archive. The check of its continuity then saves a backup.
         let first = archived.saturating_add(1).max(log.first_index());
         cursor.next = first;
         let waiting_since = cursor.waiting_since(log, first, applied).await;
@@ -181,7 +183,8 @@ impl Uploader {
         let waited = waiting_since.map(|since| since.elapsed()).or(idle)?;
         let is_paced = cursor.upload.is_some() || cursor.attempted_at.is_some_and(|at| at.elapsed() < UPLOAD_INTERVAL);
         let is_last_resort = waited >= TAKEOVER_AFTER;
-        if is_paced || !(is_last_resort || replica.is_leader() || self.is_responsible(replica)) {
+        let would_skip = archived > 0 && first > archived + 1 && waited < SKIP_AFTER;
+        if is_paced || would_skip || !(is_last_resort || replica.is_leader() || self.is_responsible(replica)) {
             return None;
         }
         mutant! { if crate::mutants::archives_only_on_leaders(replica.is_leader()) { return None } }

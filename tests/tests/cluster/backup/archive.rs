@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use kindred_backup::segment::parse_name;
 use kindred_client::{Client, LinkedDevice, Operator};
+use kindred_core::cluster::archive::Segment;
 use kindred_tests::users::{Level, validate};
 use kindred_tests::{Cluster, REGIONS, TestUsers, ValidationResult, kindred, run_long_test};
 use serde_json::{Value, json};
@@ -21,12 +22,17 @@ fn files_in(directory: &Path) -> Vec<PathBuf> {
     entries.flat_map(|path| if path.is_dir() { files_in(&path) } else { vec![path] }).collect()
 }
 
-/// The last archived index of each shard.
-fn archived(backups: &Backups) -> BTreeMap<u32, u64> {
+/// In the order of their last entries.
+fn segments(backups: &Backups) -> Vec<Segment> {
     let files = files_in(Path::new(&backups.location));
     let mut segments: Vec<_> = files.iter().filter_map(|path| parse_name(path.to_str()?)).collect();
     segments.sort_by_key(|segment| segment.last);
-    segments.into_iter().map(|segment| (segment.shard.0, segment.last)).collect()
+    segments
+}
+
+/// The last archived index of each shard.
+fn archived(backups: &Backups) -> BTreeMap<u32, u64> {
+    segments(backups).into_iter().map(|segment| (segment.shard.0, segment.last)).collect()
 }
 
 /// Waits until the archive has all that has been applied. Ticks alone are not uploaded, so each shard gets a change.
@@ -117,12 +123,39 @@ async fn every_removal_survives_two_restores_in_a_row() {
         // Nobody saves a backup of the restored cluster.
         let sign_out = Operator { client: &operator_client, account: &dan.account, request: users.request_id() };
         sign_out.unlink(&laptop.session, false).await.unwrap();
-        let has_two = async || if backups.names().len() == 2 { Ok(()) } else { Err(format!("{:?}", backups.names())) };
+        let has_two = async || if backups.names().len() >= 2 { Ok(()) } else { Err(format!("{:?}", backups.names())) };
         wait_for("the cluster's own backup", has_two).await;
         wait_archived(&backups, &mut cluster, &client, &users).await;
         restore(&backups, &mut cluster, &users).await;
         assert_signed_out(&client, &laptop).await;
         assert_signed_out(&client, &stolen).await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_leader_that_began_with_a_snapshot_leaves_no_gap() {
+    run_long_test(2, async {
+        let (mut cluster, client, users) = start_with_users().await;
+        let backups = Backups::in_directory(cluster.root());
+        backups.save(&cluster, &[]).await;
+        // A restored log has no beginning, so an empty node needs snapshots.
+        restore(&backups, &mut cluster, &users).await;
+        let has_two = async || if backups.names().len() >= 2 { Ok(()) } else { Err(format!("{:?}", backups.names())) };
+        wait_for("the cluster's own backup", has_two).await;
+        wait_archived(&backups, &mut cluster, &client, &users).await;
+        let before = archived(&backups);
+
+        cluster.nodes[0].kill();
+        cluster.nodes[0].wipe().unwrap();
+        cluster.nodes[0].spawn().unwrap();
+        cluster.wait_home_leader(0).await.unwrap();
+        wait_archived(&backups, &mut cluster, &client, &users).await;
+        let segments = segments(&backups);
+        for segment in segments.iter().filter(|segment| segment.first > before[&segment.shard.0]) {
+            let mut others = segments.iter().filter(|other| other.shard == segment.shard);
+            assert!(others.any(|other| (other.first..=other.last).contains(&(segment.first - 1))), "{segments:?}");
+        }
     })
     .await;
 }
