@@ -129,6 +129,8 @@ async fn serve(args: Args, build: Build) -> anyhow::Result<()> {
     gateway.share_nonces(&sign_outs);
     let known = sign_outs.clone();
     gateway.set_sign_out_hint(move |session| known.is_signed_out(session));
+    let keys = sign_outs.clone();
+    gateway.set_token_check(move |token| keys.is_genuine(token));
     let following = sign_outs.clone();
     tasks.spawn("sign-out log", async move {
         following.ready().await;

@@ -29,7 +29,7 @@ mod server;
 mod status;
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures::future::BoxFuture;
 use kindred_core::env::Env;
@@ -70,6 +70,8 @@ pub enum Error {
 #[derive(Clone)]
 pub struct PublicGateway(Arc<State>);
 
+type TokenCheck = Box<dyn Fn(&str) -> bool + Send + Sync>;
+
 struct State {
     config: Config,
     env: Env,
@@ -79,6 +81,7 @@ struct State {
     nonces: nonce_cache::NonceCache,
     quotas: quota::Quotas,
     sign_out_hints: cluster::sign_out_hints::SignOutHints,
+    is_genuine: OnceLock<TokenCheck>,
     waiting_room: kindred_admission::WaitingRoom,
     summary: status::cache::SummaryCache,
     counts: health::Counts,
@@ -99,6 +102,7 @@ impl PublicGateway {
             nonces: nonce_cache::NonceCache::default(),
             quotas: quota::Quotas::new(&config.limits, env),
             sign_out_hints: cluster::sign_out_hints::SignOutHints::default(),
+            is_genuine: OnceLock::new(),
             waiting_room: kindred_admission::WaitingRoom::new(u64::from_be_bytes(env.random())),
             summary: status::cache::SummaryCache::default(),
             counts: health::Counts::new(&config.name, env),
@@ -161,6 +165,12 @@ impl PublicGateway {
     /// cluster signs a device out, so a wrong answer is harmless. A second call has no effect.
     pub fn set_sign_out_hint(&self, has_ended: impl Fn(&SessionId) -> bool + Send + Sync + 'static) {
         _ = self.0.sign_out_hints.source.set(Box::new(has_ended));
+    }
+
+    /// After a restart, a watch whose token `is_genuine` may wait for its turn outside the memory budget. Any other
+    /// waits only briefly. A second call has no effect.
+    pub fn set_token_check(&self, is_genuine: impl Fn(&str) -> bool + Send + Sync + 'static) {
+        _ = self.0.is_genuine.set(Box::new(is_genuine));
     }
 
     /// Replaces the nodes that get new calls. An address that stays keeps its connections.

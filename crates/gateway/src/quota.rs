@@ -26,9 +26,8 @@ const ADDRESS_STREAMS_FACTOR: usize = 4;
 /// An address may start this many times as many streams as other requests. Behind a proxy that buffers, each of its
 /// idle devices starts one every few seconds.
 const WATCH_RATE_FACTOR: u32 = 10;
-/// Limits the pacer's long queue to about half of the memory budget, to which each waiting watch is charged with up to
-/// 32 KiB. A longer queue would evict users' calls, and its own oldest watches just before their turn.
-const BUDGET_BYTES_PER_QUEUED_WATCH: usize = 64 * 1024;
+/// The memory of a verified account watch and its connection, which the limits on counts bound instead of the budget.
+pub(crate) const WATCH_CREDIT_BYTES: usize = 48 * 1024;
 
 pub(crate) struct Quotas {
     /// Also limits the total of connections.
@@ -87,14 +86,13 @@ impl Quotas {
         let calls = (total, 1);
         let watches = (total, WATCH_RATE_FACTOR);
         let budget_bytes = limits.connections_max.saturating_mul(BUDGET_BYTES_PER_CONNECTION).max(BUDGET_BYTES_MIN);
-        let queued_max = limits.streams_max.min(budget_bytes / BUDGET_BYTES_PER_QUEUED_WATCH);
         Self {
             budget: Budget::new(budget_bytes, limits.connections_max, |limit| {
                 metrics::record_rejection(if limit == Limit::Bytes { "memory" } else { "connections" });
             }),
             connections: Concurrency::new(metrics::CONNECTIONS, usize::MAX, connections_per_address, 0),
             streams: Concurrency::new(metrics::REQUESTS, limits.streams_max, streams_per_address, per_session),
-            queued_watches: Concurrency::new(metrics::REQUESTS, queued_max, streams_per_address, 0),
+            queued_watches: Concurrency::new(metrics::REQUESTS, limits.streams_max, 0, per_session),
             lanes: [half, half, calls, calls, watches, calls, watches].map(lane),
             reconnects: Pacer::new(limits.reconnects_max),
             anonymous_write_rate: AddressRate::new(limits.anonymous_writes_per_minute, &clock),

@@ -42,7 +42,8 @@ function crowd(url: string, token: string, signal: AbortSignal): Promise<void> {
 }
 
 test('a device in line says so, learns of its unlink there, and otherwise goes online in its turn', async () => {
-  const limits = ['--max-reconnects', '1', '--max-requests-per-address', String(2 * CROWD)];
+  // The crowd shares one session, which may have a sixteenth of the requests of an address.
+  const limits = ['--max-reconnects', '1', '--max-requests-per-address', String(32 * CROWD)];
   // The crowd repeats one request, which a DPoP proof would not allow.
   const access = ['--open-registration', '--allow-bearer-tokens'];
   const url = await startServer('gateway', ...access, '--address', await distantNode(), ...limits);

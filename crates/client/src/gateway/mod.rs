@@ -270,6 +270,11 @@ impl Gateway {
         self.state.recheck(token)
     }
 
+    /// Whether the token has the cluster's signature and has not expired. Its session may have ended.
+    pub fn is_genuine(&self, token: &str) -> bool {
+        self.state.session(token).is_ok_and(|session| session.expires_s > self.cluster_time_ms() / 1_000)
+    }
+
     /// Whether the gateway has a revocation for the session. `false` does not mean that the session is live.
     pub fn is_signed_out(&self, session: &SessionId) -> bool {
         self.state.ended(session).is_some()

@@ -10,16 +10,16 @@ use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
-use http::header::CONTENT_TYPE;
+use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Request};
 use kindred_client::dpop::{self, Scheme};
 use kindred_core::id::SessionId;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::pacer::{Priority, Turn, unverified_claims};
+use super::pacer::{Priority, Turn};
 use super::{Context, Protocol, Rejection};
-use crate::quota::{Holder, Permit};
+use crate::quota::{Holder, Permit, WATCH_CREDIT_BYTES};
 use crate::rpc::{add_reply_headers, methods};
 use crate::server::jitter;
 
@@ -40,7 +40,9 @@ impl Context {
         permit: &mut Option<Permit>,
     ) -> Response {
         let state = &self.state;
-        let (session, issued_s) = unverified_claims(request.headers()).map(|it| (it.session, it.issued_s)).unzip();
+        let token = token_of(request.headers());
+        let (session, issued_s) =
+            token.and_then(kindred_wire::token::claims).map(|it| (it.session, it.issued_s)).unzip();
         // The gateway's clock may be behind the node's.
         let token_age_s = issued_s.map(|issued_s| issued_s.abs_diff(state.env.clock.wall_ms() / 1_000));
         let mut priority = Priority::of(method.lane(), &request, token_age_s);
@@ -50,7 +52,8 @@ impl Context {
                 return self.serve(method, request).await;
             }
             if self.protocol == Some(Protocol::GrpcWeb)
-                && let Ok(place) = state.quotas.queued_watches.acquire(Some(Holder::address(self.client)))
+                && token.zip(state.is_genuine.get()).is_some_and(|(token, is_genuine)| is_genuine(token))
+                && let Ok(place) = state.quotas.queued_watches.acquire(session.map(Holder::Session))
             {
                 *permit = None;
                 return self.serve_queued(method, request, session, wait, place).await;
@@ -75,6 +78,8 @@ impl Context {
         wait: Duration,
         place: Permit,
     ) -> Response {
+        // Charged to the budget, a wave would evict users' calls, and its own oldest watches just before their turn.
+        let credit = self.claim.credit(WATCH_CREDIT_BYTES);
         // Devices that arrived together must not be answered together.
         let spread = |time: Duration| jitter(&self.state.env, time / 5);
         let mut turn = Box::pin(self.clone().wait_for_turn(Priority::LongWait(wait - spread(wait)), session));
@@ -84,7 +89,7 @@ impl Context {
         let context = self.clone();
         // hyper stops polling the body of a client that does not read, and the calls behind this one would then wait.
         let rest = AbortOnDropHandle::new(tokio::spawn(Box::pin(async move {
-            let _place = place;
+            let _held = (place, credit);
             let (head, body) = context.serve_after_queue(method, request, turn.await).await.into_parts();
             stream::once(ready(Ok(first_frame(&head.headers)))).chain(body.into_data_stream())
         })));
@@ -139,6 +144,10 @@ impl Context {
             Err(why) => self.reject(&request.into_parts().0, why),
         }
     }
+}
+
+fn token_of(headers: &HeaderMap) -> Option<&str> {
+    Some(dpop::parse_authorization(headers.get(AUTHORIZATION)?.to_str().ok()?)?.1)
 }
 
 /// Only a failure has its status in the headers.

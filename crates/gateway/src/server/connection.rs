@@ -27,7 +27,7 @@ use super::activity::{Activity, RequestInProgress, Timeouts, TrackedStream};
 use super::handshakes::Handshakes;
 use crate::State;
 use crate::health::Refused;
-use crate::quota::{Lane, Permit};
+use crate::quota::{Lane, Permit, WATCH_CREDIT_BYTES};
 use crate::request::client::Peer;
 use crate::request::{self, HEADER_BYTES_MAX, keep_until_sent};
 use crate::rpc::methods;
@@ -39,8 +39,6 @@ const DEVICE_WINDOW_BYTES: u32 = 128 * 1024;
 const UNSENT_TLS_BYTES_MAX: usize = 16 * 1024;
 /// A stream's claim, and its share of the buffers of a proxy's HTTP/2 connection.
 const PROXIED_STREAM_BYTES: usize = 8 * 1024;
-/// The memory of a verified account watch and its connection, which the limits on counts bound instead of the budget.
-const WATCH_CREDIT_BYTES: usize = 48 * 1024;
 /// A ping and its reply cost more than a watch's heartbeat, whose missing TCP acknowledgement also shows that a client
 /// has vanished. Pings remain for a client behind a TCP proxy, and keep a load balancer from dropping the connection.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(180);
@@ -198,7 +196,7 @@ impl Server {
         }
         let claim = claim.clone();
         let new_credit = move || claim.credit(WATCH_CREDIT_BYTES + decompressed_bytes);
-        // A queued watch has its token checked only before its first event.
+        // A queued watch has a credit from the queue until its first event.
         let mut credit = (!request::is_queued(response.headers())).then(&new_credit);
         let on_event = move || {
             credit.get_or_insert_with(&new_credit);

@@ -31,7 +31,6 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use self::backlog::{Backlog, RETRY_MIN};
 use self::batch_size::BatchSize;
 pub(crate) use self::priority::Priority;
-pub(super) use self::priority::unverified_claims;
 
 /// A slower batch may only be waiting for a distant region.
 const BATCH_WAIT_MAX: Duration = Duration::from_millis(10);

@@ -4,9 +4,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{ACCEPT, AUTHORIZATION};
+use http::header::ACCEPT;
 use http::{HeaderMap, Request};
-use kindred_wire::token::{self, Claims};
 
 use super::WAIT_MAX;
 use crate::quota::Lane;
@@ -48,10 +47,6 @@ impl Priority {
             _ => Self::ShortWait,
         }
     }
-}
-
-pub(crate) fn unverified_claims(headers: &HeaderMap) -> Option<Claims> {
-    token::claims(kindred_client::dpop::parse_authorization(headers.get(AUTHORIZATION)?.to_str().ok()?)?.1)
 }
 
 /// Reads `Accept: application/grpc-web+proto; wait=25`. A header of its own would cost a browser another preflight

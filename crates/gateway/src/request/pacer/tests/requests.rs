@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::*;
 use crate::quota::Lane;
 use crate::request::client::Peer;
-use crate::request::respond;
+use crate::request::{is_queued, respond};
 use crate::rpc::account_watch::resumption_turn;
 use crate::{Config, Ownership, PublicGateway};
 
@@ -64,7 +64,14 @@ fn gateway() -> PublicGateway {
     let mut config = Config::new(Ownership::OpenRegistration);
     config.limits.requests_max = 1;
     config.limits.streams_max = 3;
-    PublicGateway::new(config, Arc::new(Tcp), &["127.0.0.1:0".to_owned()], &kindred_client::env::real()).unwrap()
+    gateway_with(config, true)
+}
+
+fn gateway_with(config: Config, are_tokens_genuine: bool) -> PublicGateway {
+    let nodes = ["127.0.0.1:0".to_owned()];
+    let gateway = PublicGateway::new(config, Arc::new(Tcp), &nodes, &kindred_client::env::real()).unwrap();
+    gateway.set_token_check(move |_| are_tokens_genuine);
+    gateway
 }
 
 async fn send(gateway: &PublicGateway, request: http::Request<Body>, closing: CancellationToken) -> Response<Body> {
@@ -78,23 +85,33 @@ async fn final_reason(gateway: &PublicGateway, request: http::Request<Body>) -> 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_wave_that_exceeds_the_memory_budget_is_paced_and_evicts_nobody() {
+async fn a_wave_that_exceeds_the_memory_budget_waits_and_evicts_nobody() {
     let mut config = Config::new(Ownership::OpenRegistration);
     config.limits.connections_max = 1;
-    config.limits.reconnects_max = 1;
-    let nodes = ["127.0.0.1:0".to_owned()];
-    let gateway = PublicGateway::new(config, Arc::new(Tcp), &nodes, &kindred_client::env::real()).unwrap();
+    let gateway = gateway_with(config, true);
     let _stopped = gateway.0.quotas.reconnects.batch.lock().await;
     let watch = async |number: u32| {
-        let peer = Peer::new(std::net::Ipv4Addr::from_bits(10 << 24 | number).into(), &[]);
+        let peer = Peer::new([192, 0, 2, 1].into(), &[]);
         let claim = gateway.0.quotas.budget.admit_proxied(peer.address, 24 * 1024);
-        let closing = CancellationToken::new();
+        let request = watch_request(SessionId(u128::from(number).to_be_bytes()), 0);
         let routes = axum::Router::new();
-        let response = respond(gateway.0.clone(), routes, watch_request(LIVE, 0), peer, closing, claim.clone()).await;
-        (Reason::of(&final_status(response).await), claim.is_evicted())
+        let response = respond(gateway.0.clone(), routes, request, peer, CancellationToken::new(), claim.clone()).await;
+        let has_waited = is_queued(response.headers()) && !claim.is_evicted();
+        (response, has_waited)
     };
     let outcomes = futures::future::join_all((0..2_000).map(watch)).await;
-    assert_eq!(outcomes.iter().filter(|outcome| **outcome != (Some(Reason::Overloaded), false)).count(), 0);
+    assert_eq!(outcomes.iter().filter(|(_, has_waited)| *has_waited).count(), outcomes.len());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_forged_token_gets_no_place_in_the_long_queue_and_one_session_only_a_few() {
+    for (is_genuine, places) in [(false, 0), (true, 16)] {
+        let gateway = gateway_with(Config::new(Ownership::OpenRegistration), is_genuine);
+        let _stopped = gateway.0.quotas.reconnects.batch.lock().await;
+        let watches = (0..40).map(|_| send(&gateway, watch_request(LIVE, 0), CancellationToken::new()));
+        let responses = futures::future::join_all(watches).await;
+        assert_eq!(responses.iter().filter(|response| is_queued(response.headers())).count(), places);
+    }
 }
 
 #[tokio::test(start_paused = true)]
