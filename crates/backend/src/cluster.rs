@@ -5,14 +5,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kindred_core::env::Env;
 use kindred_frontend::middleware::router::{Router, Services};
-use kindred_wire::caller::{Caller, Role, SHOWN_SUFFIX};
+use kindred_wire::caller::{BACKEND_PREFIX, Caller, Role, SHOWN_SUFFIX};
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::Shards;
 use kindred_wire::status::{self, Failure, INCIDENT, INCIDENT_MESSAGE, WHY};
 use tonic::{Request, Response, Status};
-
-/// Begins the name of each caller that is a backend. No certificate can have such a name.
-pub(crate) const ACTOR_PREFIX: &str = "backend:";
 
 #[derive(Clone)]
 pub(crate) struct Cluster {
@@ -26,11 +23,11 @@ pub(crate) struct Actor(Arc<str>);
 
 impl Actor {
     pub(crate) fn reading(backend: &str) -> Self {
-        Self(format!("{ACTOR_PREFIX}{backend}").into())
+        Self(format!("{BACKEND_PREFIX}{backend}").into())
     }
 
     pub(crate) fn changing(backend: &str, reason: &str) -> Self {
-        Self(format!("{ACTOR_PREFIX}{backend}:{reason}").into())
+        Self(format!("{BACKEND_PREFIX}{backend}:{reason}").into())
     }
 
     /// Lets devices read the reason in the tombstones that this actor leaves.

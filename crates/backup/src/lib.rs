@@ -14,6 +14,7 @@ mod error;
 mod file;
 pub mod framing;
 mod key;
+mod legacy;
 mod location;
 mod manifest;
 mod name;

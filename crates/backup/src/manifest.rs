@@ -58,7 +58,7 @@ fn parse_row(backup: Name, table: &mut &[u8]) -> Option<Part> {
     let (bytes, rest) = rest.split_first_chunk()?;
     let (checksum, rest) = rest.split_first_chunk()?;
     *table = rest;
-    let kind = *[PartKind::Records, PartKind::Index].get(usize::from(*kind))?;
+    let kind = *crate::legacy::LISTED_KINDS.get(usize::from(*kind))?;
     let name = PartName { backup, shard: u32::from_be_bytes(*shard), kind };
     Some(Part { name, bytes: u64::from_be_bytes(*bytes), checksum: *checksum })
 }

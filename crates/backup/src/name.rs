@@ -66,7 +66,7 @@ fn parse_cluster(text: &str) -> Option<ClusterId> {
 pub enum PartKind {
     /// All records of a shard.
     Records,
-    /// A summary of a shard, which releases 0.3.0 and 0.4.0 wrote. No restore reads it.
+    /// A summary of a shard, which only older backups have.
     Index,
     /// A file that was saved with the backup, such as the provider's state. Its shard is 0.
     Attachment,

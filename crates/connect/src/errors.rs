@@ -7,9 +7,10 @@ use kindred_reports::records::describe_tombstone;
 use kindred_wire::pb::session::v1::EndReason;
 use kindred_wire::reason::Reason;
 use kindred_wire::status::{
-    EXPECTED, INCIDENT, INCIDENT_MESSAGE, POLICY_VERSION, WHY, metadata, root_cause, tombstone,
+    DELETED, EXPECTED, INCIDENT, INCIDENT_MESSAGE, POLICY_VERSION, WHY, metadata, root_cause, tombstone,
 };
 use kindred_wire::tls::TlsFailure;
+use tonic::{Code, Status};
 
 use crate::is_retryable;
 
@@ -55,8 +56,9 @@ pub fn rpc_error(operation: &str, error: &Error) -> anyhow::Error {
     };
     let wait = error.retry_after().filter(|_| matches!(reason, Reason::RateLimited | Reason::Overloaded));
     let wait = wait.map(|wait| format!(" (wait {} s)", wait.as_millis().div_ceil(1_000))).unwrap_or_default();
-    let role = metadata.get("role").map(String::as_str);
-    let advice = missing_account_advice(operation, error).unwrap_or_else(|| refusal_advice(reason, sent, role));
+    let advice = missing_account_advice(operation, error)
+        .or_else(|| Some(refusal_advice(operation, reason, error.status()?)))
+        .unwrap_or_default();
     let message = printable(&format!("{operation}: {}{details}: {explanation}{advice}{wait}", reason.name()));
     Exit::from_cluster(code, message, reason.name(), metadata)
 }
@@ -115,21 +117,27 @@ fn missing_account_advice(operation: &str, error: &Error) -> Option<&'static str
 }
 
 /// What to add to a refusal about flags and commands, which the node cannot know.
-fn refusal_advice(reason: Reason, sent: &str, role: Option<&str>) -> &'static str {
-    match (reason, role) {
-        (Reason::CallerNotAllowed, Some("node")) => {
+fn refusal_advice(operation: &str, reason: Reason, status: &Status) -> &'static str {
+    let metadata = metadata(status);
+    // The permission table explains its refusals, and adds nothing else.
+    let is_explained = metadata.keys().eq([WHY]);
+    let command = operation.split(' ').next().unwrap_or_default();
+    match (reason, metadata.get("role").map(String::as_str), command) {
+        (Reason::CallerNotAllowed, Some("node"), _) => {
             "; check that --address is a node's listen.gateway, not its listen.node, and that --cert is not a node's"
         }
-        (Reason::CallerNotAllowed, Some("gateway" | "operator")) => {
+        (Reason::CallerNotAllowed, Some("gateway" | "operator"), _) => {
             "; check --tls or --cert: `kindred ctl` needs the operator's certificate, and other commands the gateway's"
         }
-        (Reason::InvalidRequest, _) if sent == "no such method" => {
+        (Reason::InvalidRequest, ..) if status.code() == Code::Unimplemented => {
             "; either --address is not a node's listen.gateway, or the node is too old for this command"
         }
-        (Reason::AccountExists, _) if sent.contains("account recovery") => " (`kindred phone recover ACCOUNT`)",
-        (Reason::CallerNotAllowed, _) if sent.contains("/SignOutPrimary") => " (`kindred phone sign-out`)",
-        (Reason::CallerNotAllowed, _) if sent.contains("Session/Unlink") => " (`kindred phone unlink SESSION`)",
-        (Reason::SignedOut, _) => " (`kindred companion`), or become the primary (`kindred phone recover ACCOUNT`)",
+        (Reason::AccountExists, _, "register" | "join") if !metadata.contains_key(DELETED) => {
+            " (`kindred phone recover ACCOUNT`)"
+        }
+        (Reason::CallerNotAllowed, _, "unlink") if is_explained => " (`kindred phone sign-out`)",
+        (Reason::CallerNotAllowed, _, "sign-out") if is_explained => " (`kindred phone unlink SESSION`)",
+        (Reason::SignedOut, ..) => " (`kindred companion`), or become the primary (`kindred phone recover ACCOUNT`)",
         _ => "",
     }
 }
@@ -237,7 +245,20 @@ mod tests {
             let message = rpc_error("test", &Error::from(tonic::Status::from(refused))).to_string();
             assert!(message.contains(advice), "{message}");
         }
-        assert!(refusal_advice(Reason::InvalidRequest, "no such method", None).contains("--address"));
-        assert_eq!(refusal_advice(Reason::CallerNotAllowed, "", None), "");
+        assert!(refusal_advice("test", Reason::InvalidRequest, &Status::unimplemented("")).contains("--address"));
+    }
+
+    #[test]
+    fn the_next_command_follows_from_the_operation_and_not_from_the_wording() {
+        let explained = || Failure::new(Reason::CallerNotAllowed).with(WHY, "any text");
+        for (operation, failure, advice) in [
+            ("register ann", Failure::new(Reason::AccountExists), " (`kindred phone recover ACCOUNT`)"),
+            ("register", Failure::new(Reason::AccountExists).deleted(), ""),
+            ("unlink", explained(), " (`kindred phone sign-out`)"),
+            ("unlink", Failure::new(Reason::CallerNotAllowed), ""),
+            ("sign-out", explained(), " (`kindred phone unlink SESSION`)"),
+        ] {
+            assert_eq!(refusal_advice(operation, failure.reason, &failure.into()), advice);
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! What remains only for data that was stored before cluster version 4. No node of this release writes such data.
+//! What remains only for data that was stored before cluster version 4.
 //!
 //! A log is never rewritten. A stopped node does not know which of its last entries are committed, and one replica may
 //! have applied an entry that another has not. Each entry therefore names its rules, and `state_machine::apply` keeps
@@ -10,7 +10,8 @@
 //! | `Entry::is_compact` is false | Any version, in a cluster that began at 1 | Replies inside the ticket |
 //! | `Command::Open` has no terms | The same | Terms. `Command::Expire` ends such tickets |
 //!
-//! `Repair::Readmit` occurs only in stored entries, and in those that the last release proposes.
+//! `Repair::Readmit` occurs only in stored entries, and in those that the last release proposes. Of the rest, today's
+//! nodes write only `Command::Expire`, and a disaster recovery's own entries, which are not compact.
 //!
 //! A registry step is applied at the cluster version that the registry had then, which the functions here interpret.
 

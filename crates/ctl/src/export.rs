@@ -94,11 +94,6 @@ async fn write(client: &Client, writer: &mut Writer, instance: u32) -> anyhow::R
         writer.flush()?;
     }
     bar.finish_and_clear();
-    if !export.includes_deleted() && !writer.extent.omits_deleted {
-        // Only the end of the stream revealed the omission. Record it for a resumed export and for the import.
-        let cursor = writer.extent.cursor.clone();
-        writer.add(pb::ExportAccountsReply { cursor, instance, ..pb::ExportAccountsReply::default() })?;
-    }
     Ok(writer.finish()?)
 }
 

@@ -46,6 +46,7 @@ mod disaster_recovery;
 mod events;
 mod handoff;
 mod health;
+mod legacy;
 mod linking;
 pub mod log_limiter;
 pub mod metrics;

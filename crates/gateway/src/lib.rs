@@ -29,7 +29,7 @@ mod server;
 mod status;
 
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use kindred_core::env::Env;
@@ -70,8 +70,6 @@ pub enum Error {
 #[derive(Clone)]
 pub struct PublicGateway(Arc<State>);
 
-type TokenCheck = Box<dyn Fn(&str) -> bool + Send + Sync>;
-
 struct State {
     config: Config,
     env: Env,
@@ -81,7 +79,7 @@ struct State {
     nonces: nonce_cache::NonceCache,
     quotas: quota::Quotas,
     sign_out_hints: cluster::sign_out_hints::SignOutHints,
-    is_genuine: OnceLock<TokenCheck>,
+    spot_check: request::spot_check::SpotCheck,
     waiting_room: kindred_admission::WaitingRoom,
     summary: status::cache::SummaryCache,
     counts: health::Counts,
@@ -102,7 +100,7 @@ impl PublicGateway {
             nonces: nonce_cache::NonceCache::default(),
             quotas: quota::Quotas::new(&config.limits, env),
             sign_out_hints: cluster::sign_out_hints::SignOutHints::default(),
-            is_genuine: OnceLock::new(),
+            spot_check: request::spot_check::SpotCheck::default(),
             waiting_room: kindred_admission::WaitingRoom::new(u64::from_be_bytes(env.random())),
             summary: status::cache::SummaryCache::default(),
             counts: health::Counts::new(&config.name, env),
@@ -167,10 +165,10 @@ impl PublicGateway {
         _ = self.0.sign_out_hints.source.set(Box::new(has_ended));
     }
 
-    /// After a restart, a watch whose token `is_genuine` may wait for its turn outside the memory budget. Any other
-    /// waits only briefly. A second call has no effect.
+    /// After a restart, watches wait for their turn outside the memory budget, as long as a sample of their tokens
+    /// `is_genuine`. Without this check they wait only briefly. A second call has no effect.
     pub fn set_token_check(&self, is_genuine: impl Fn(&str) -> bool + Send + Sync + 'static) {
-        _ = self.0.is_genuine.set(Box::new(is_genuine));
+        _ = self.0.spot_check.is_genuine.set(Box::new(is_genuine));
     }
 
     /// Replaces the nodes that get new calls. An address that stays keeps its connections.

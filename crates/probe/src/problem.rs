@@ -1,10 +1,11 @@
 //! Why a step failed, and what to check.
 
+use std::collections::BTreeMap;
 use std::error::Error;
 
 use kindred_wire::convert::Invalid;
 use kindred_wire::reason::Reason;
-use kindred_wire::status::metadata;
+use kindred_wire::status::{FIELD, metadata};
 use kindred_wire::tls::TlsFailure;
 use serde::{Deserialize, Serialize};
 use tonic::{Code, Status};
@@ -35,14 +36,15 @@ impl Problem {
         Self::new("UNEXPECTED_REPLY", cause, "Check that no proxy caches, changes or cuts off the gateway's responses.")
     }
 
-    pub(super) fn refusal(reason: Reason, message: &str, credential: &str) -> Self {
-        let advice = match (reason, credential) {
+    pub(super) fn refusal(reason: Reason, message: &str, details: &BTreeMap<String, String>) -> Self {
+        let detail = |key| details.get(key).map_or("", String::as_str);
+        let advice = match (reason, detail("credential")) {
             (_, "owner_token") => {
                 "Check the probe's test login, and --jwt-issuer, --jwt-audience and --jwks on every gateway."
             }
             (_, "dpop") => "Check that --public-url on every gateway has the probe's --url.",
             (Reason::NonceStale, _) => "Check the gateways' clocks, and give all or none of them one --dpop-nonce-key.",
-            (Reason::CallerNotAllowed, _) if message.contains("--account-claim") => {
+            (Reason::CallerNotAllowed, _) if detail(FIELD) == "account" => {
                 "Give the probe the login of a test user, and that user's id as --account."
             }
             (Reason::CallerNotAllowed, _) => "Check --url, the proxy's routes and the gateway's allow lists.",
@@ -69,9 +71,8 @@ impl From<&Status> for Problem {
         if let Some(problem) = status.source().and_then(|source| source.downcast_ref::<Self>()) {
             return problem.clone();
         }
-        let credential = metadata(status).remove("credential").unwrap_or_default();
         match Reason::of(status) {
-            Some(reason) => Self::refusal(reason, status.message(), &credential),
+            Some(reason) => Self::refusal(reason, status.message(), &metadata(status)),
             None => Self::new("UNREACHABLE", format!("{:?}: {}", status.code(), status.message()), CHECK_ROUTE),
         }
     }

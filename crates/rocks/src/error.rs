@@ -14,7 +14,7 @@ pub(crate) fn from_rocksdb(error: rocksdb::Error) -> Error {
     let text = error.into_string();
     let has = |any: &[&str]| any.iter().any(|words| text.contains(words));
     let is_missing = has(&["No such file or directory"]) && has(&[".sst", "MANIFEST-"]);
-    let is_unreadable = has(&["Input/output error"]) && has(&["While pread"]);
+    let is_unreadable = is_read_error(&text) && has(&["While pread"]);
     if has(&["No space left on device", "Space limit reached", "Disk quota exceeded"]) {
         Error::Full
     } else if (is_corruption || is_missing || is_unreadable) && !has(&["Permission denied", "Too many open files"]) {
@@ -22,6 +22,11 @@ pub(crate) fn from_rocksdb(error: rocksdb::Error) -> Error {
     } else {
         Error::Io(text)
     }
+}
+
+/// Whether the cause of a store's damage is EIO, which may be temporary. The mark of a damaged store keeps only text.
+pub fn is_read_error(cause: &str) -> bool {
+    cause.contains("Input/output error")
 }
 
 pub(crate) fn from_io(error: io::Error) -> Error {

@@ -30,5 +30,6 @@ mod wal;
 
 pub use damage::{DamagedStore, is_marked as is_marked_damaged};
 pub use engine::RocksEngine;
+pub use error::is_read_error;
 pub use options::OPEN_FILES_MAX;
 pub use statistics::Statistics;

@@ -26,8 +26,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause before a store is opened again after a read error. Longer than a request to a peer can take.
 const REOPEN_AFTER: Duration = Duration::from_secs(20);
-/// How RocksDB and the standard library describe EIO.
-const READ_ERROR: &str = "Input/output error";
 /// The cause is sent three times in the headers of a response.
 const CAUSE_CHARS_MAX: usize = 300;
 
@@ -64,7 +62,7 @@ pub(super) async fn replace_store(
     let peer = tokio::select! {
         () = serving => anyhow::bail!("the gateway listener has stopped"),
         peer = wait_for_quorum(setup, &damage, operations) => peer,
-        () = sleep(REOPEN_AFTER), if cause.contains(READ_ERROR) => return Ok(()),
+        () = sleep(REOPEN_AFTER), if kindred_rocks::is_read_error(cause) => return Ok(()),
     };
     let kept = store.discard().with_context(|| format!("move the damaged store in {} aside", data_dir.display()))?;
     let kept = kept.map_or("nowhere, for lack of disk space".to_owned(), |path| path.display().to_string());

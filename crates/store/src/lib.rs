@@ -25,6 +25,7 @@ pub mod codec;
 pub mod conformance;
 pub mod engine;
 pub mod keys;
+mod legacy;
 pub mod log_writer;
 #[cfg(kindred_mutants)]
 mod mutants;

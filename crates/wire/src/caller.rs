@@ -28,6 +28,8 @@ pub const ACCOUNT_NAME_METADATA: &str = "kindred-account-name-bin";
 /// Request metadata key with which an operator gives the reason for a change: a code, and optionally [`SHOWN_SUFFIX`].
 pub const REASON_METADATA: &str = "kindred-reason";
 
+/// Begins the name of each caller that is a backend. No certificate can have such a name.
+pub const BACKEND_PREFIX: &str = "backend:";
 /// The length of a reason code.
 pub const REASON_BYTES_MAX: usize = 32;
 /// Follows the name of a [`ReasonedActor`] if devices may see the reason. It does not count as part of its length.
@@ -60,6 +62,11 @@ impl<'a> ReasonedActor<'a> {
         let shown = reason.strip_suffix(SHOWN_SUFFIX);
         Some(Self { kind, name, reason: shown.unwrap_or(reason), is_shown: shown.is_some() })
     }
+}
+
+/// The name of the backend's key, if the actor is a backend.
+pub fn backend_name(actor: &str) -> Option<&str> {
+    actor.strip_prefix(BACKEND_PREFIX)?.split(':').next()
 }
 
 /// The reason in an actor's name, if the actor asked that devices be shown it.

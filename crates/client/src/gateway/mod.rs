@@ -272,7 +272,7 @@ impl Gateway {
 
     /// Whether the token has the cluster's signature and has not expired. Its session may have ended.
     pub fn is_genuine(&self, token: &str) -> bool {
-        self.state.session(token).is_ok_and(|session| session.expires_s > self.cluster_time_ms() / 1_000)
+        self.state.is_genuine(token)
     }
 
     /// Whether the gateway has a revocation for the session. `false` does not mean that the session is live.

@@ -116,6 +116,10 @@ impl GatewayState {
         self.verify(token).map(|verified| verified.session)
     }
 
+    pub(crate) fn is_genuine(&self, token: &str) -> bool {
+        self.session(token).is_ok_and(|session| session.expires_s > self.wall_s(self.now_ms()))
+    }
+
     fn verify(&self, token: &str) -> Result<Verified, Verdict> {
         if token.len() > TOKEN_BYTES_MAX {
             return Err(Verdict::Malformed(TokenError::Unreadable));

@@ -53,7 +53,7 @@ pub struct Bundle {
 pub struct ExportPage {
     /// One bundle per account, in order of account id.
     pub bundles: Vec<Bundle>,
-    /// The deleted accounts in the same range of ids. `None` from the first release, which does not export them.
+    /// The deleted accounts in the same range of ids. Optional, as the message between nodes has it.
     pub deleted: Option<Vec<Bundle>>,
     /// Accounts that are too large for a bundle.
     pub too_large: Vec<AccountId>,

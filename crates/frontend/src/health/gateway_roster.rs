@@ -19,7 +19,6 @@ const _: () = assert!(TICK_MS < PAUSE_MS && PAUSE_MS + 2 * REPORT_INTERVAL_MS < 
 pub(super) struct Roster {
     now_ms: u64,
     listening_since_ms: u64,
-    excused_at_ms: u64,
     /// By instance.
     entries: BTreeMap<u64, Entry>,
 }
@@ -59,7 +58,7 @@ impl Entry {
 
 impl Roster {
     pub(super) fn new(now_ms: u64) -> Self {
-        Self { now_ms, listening_since_ms: now_ms, excused_at_ms: now_ms, entries: BTreeMap::new() }
+        Self { now_ms, listening_since_ms: now_ms, entries: BTreeMap::new() }
     }
 
     pub(super) fn advance(&mut self, now_ms: u64) {
@@ -67,17 +66,11 @@ impl Roster {
         self.now_ms += passed_ms;
         if passed_ms > PAUSE_MS {
             self.listening_since_ms = self.now_ms;
-            self.excuse_silence();
         }
         self.entries.retain(|_, entry| {
             entry.silent_ms = entry.silent_ms.saturating_add(passed_ms);
             entry.silent_ms < FORGOTTEN_AFTER_MS
         });
-    }
-
-    /// The silence until now makes no gateway missing.
-    pub(super) fn excuse_silence(&mut self) {
-        self.excused_at_ms = self.now_ms;
     }
 
     pub(super) fn listening_ms(&self) -> u64 {
@@ -147,7 +140,7 @@ impl Roster {
         current.sort_by(|a, b| a.report.name.cmp(&b.report.name));
         let live: Vec<_> = current.iter().filter(|entry| entry.is_live()).map(|entry| &entry.report).collect();
         let standings = current.iter().map(|entry| {
-            let listened_ms = listening_ms.get(&entry.node).map_or(0, |ms| (self.now_ms - self.excused_at_ms).min(*ms));
+            let listened_ms = listening_ms.get(&entry.node).map_or(0, |ms| self.listening_ms().min(*ms));
             let (state, differences) = match entry.is_live() {
                 true => (GatewayState::Live, differences(&entry.report, &live)),
                 false if entry.report.stopped_ms > 0 => (GatewayState::Stopped, Vec::new()),

@@ -99,15 +99,10 @@ impl Gateways {
             asks.push(async move { reply.await.map(|reply| (peer, reply.gateways, self.env.clock.wall_ms())) });
         }
         for (peer, notes, received_ms) in join_all(asks).await.into_iter().flatten() {
-            match notes {
-                Some(notes) => {
-                    offsets.insert(peer.clone(), clock_offset_ms(notes.wall_ms, sent_ms, received_ms));
-                    listening_ms.insert(peer, notes.listening_ms);
-                    self.with_roster(|roster| roster.merge(notes.gateways));
-                }
-                // A load balancer may send any gateway to this node, whose release takes no reports.
-                None => self.with_roster(Roster::excuse_silence),
-            }
+            let Some(notes) = notes else { continue };
+            offsets.insert(peer.clone(), clock_offset_ms(notes.wall_ms, sent_ms, received_ms));
+            listening_ms.insert(peer, notes.listening_ms);
+            self.with_roster(|roster| roster.merge(notes.gateways));
         }
         let gateways = self.with_roster(|roster| roster.standings(&listening_ms));
         ListGatewaysReply { gateways, node_clock_offsets_ms: from_median(offsets) }

@@ -11,6 +11,8 @@ use kindred_core::env::Env;
 use kindred_core::id::AccountId;
 use kindred_core::limits::ACCOUNT_ID_BYTES_MAX;
 use kindred_health::steps::GatewayRefusal;
+use kindred_wire::reason::Reason;
+use kindred_wire::status::{FIELD, Failure, WHY};
 use serde_json::Value;
 use tonic::Status;
 
@@ -75,13 +77,12 @@ impl Owner {
                 let quote = |id: &[u8]| quoted(&String::from_utf8_lossy(id).into());
                 let own = Vec::from_iter(own.iter().map(|own| quote(own.as_bytes()))).join(" or ");
                 let named = quote(account);
-                Err(not_allowed(
-                    GatewayRefusal::Login,
-                    &format!(
-                        "the identity provider's JWT is for another account, {own} and not {named}; sign in as the \
+                let why = format!(
+                    "the identity provider's JWT is for another account, {own} and not {named}; sign in as the \
                      account's owner, or check --account-claim"
-                    ),
-                ))
+                );
+                let failure = Failure::new(Reason::CallerNotAllowed).with(FIELD, "account").with(WHY, why);
+                Err(Refused::new(GatewayRefusal::Login).mark(failure))
             }
             _ => Ok(()),
         }

@@ -9,6 +9,7 @@ pub(crate) mod origin;
 mod paced;
 pub(crate) mod pacer;
 mod rejection;
+pub(crate) mod spot_check;
 
 use std::convert::Infallible;
 use std::net::IpAddr;

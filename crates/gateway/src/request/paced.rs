@@ -52,8 +52,9 @@ impl Context {
                 return self.serve(method, request).await;
             }
             if self.protocol == Some(Protocol::GrpcWeb)
-                && token.zip(state.is_genuine.get()).is_some_and(|(token, is_genuine)| is_genuine(token))
-                && let Ok(place) = state.quotas.queued_watches.acquire(session.map(Holder::Session))
+                && let Some((token, holder)) = token.zip(session.map(Holder::Session))
+                && state.spot_check.passes(token, &state.env)
+                && let Ok(place) = state.quotas.queued_watches.acquire(Some(holder))
             {
                 *permit = None;
                 return self.serve_queued(method, request, session, wait, place).await;

@@ -196,7 +196,7 @@ impl Server {
         }
         let claim = claim.clone();
         let new_credit = move || claim.credit(WATCH_CREDIT_BYTES + decompressed_bytes);
-        // A queued watch has a credit from the queue until its first event.
+        // A queued watch has a credit from the queue until its turn.
         let mut credit = (!request::is_queued(response.headers())).then(&new_credit);
         let on_event = move || {
             credit.get_or_insert_with(&new_credit);
@@ -287,7 +287,7 @@ pub(crate) fn jitter(env: &Env, max: Duration) -> Duration {
     max * u32::from(u16::from_be_bytes(env.random())) / (1 << u16::BITS)
 }
 
-/// Records a watch's events, which extend its connection's lease. Trailers do not count, because anyone can get the
+/// Records a watch's events, which extend its connection's lease. Trailers do not count, because they are the
 /// refusal of a queued watch.
 fn record_events(watch: Body, mut on_event: impl FnMut() + Send + 'static) -> Body {
     Body::new(watch.map_frame(move |frame| {

@@ -88,6 +88,7 @@ impl GatewayArgs {
         let serve = |config: Config, listener: TcpListener| {
             let config = Config { name: GatewayName::of_host("dev", listener.local_addr()?.port().into()), ..config };
             let gateway = PublicGateway::new(config, cluster.net.clone(), &cluster.gateways(), env)?;
+            gateway.set_token_check(|_| true);
             anyhow::Ok(gateway.serve(listener, routes.clone(), std::future::pending()))
         };
         let Some(lan) = lan else { return Ok((Endpoints { url, lan: None }, serve(config, listener)?.boxed_local())) };

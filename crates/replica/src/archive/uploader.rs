@@ -15,7 +15,7 @@ use openraft::EntryPayload;
 use openraft::storage::RaftLogReader as _;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{ArchiveStore, Stored, encode_segment, timeline_of};
+use super::{ArchiveStore, Stored, encode_segment, new_shard_index, timeline_of};
 use crate::base::types::LogEntry;
 use crate::host::registry::RegistryCache;
 use crate::identity::Identity;
@@ -183,7 +183,8 @@ impl Uploader {
         let waited = waiting_since.map(|since| since.elapsed()).or(idle)?;
         let is_paced = cursor.upload.is_some() || cursor.attempted_at.is_some_and(|at| at.elapsed() < UPLOAD_INTERVAL);
         let is_last_resort = waited >= TAKEOVER_AFTER;
-        let would_skip = archived > 0 && first > archived + 1 && waited < SKIP_AFTER;
+        let end = archived.max(new_shard_index(timeline_of(&self.identity)?));
+        let would_skip = first > end + 1 && waited < SKIP_AFTER;
         if is_paced || would_skip || !(is_last_resort || replica.is_leader() || self.is_responsible(replica)) {
             return None;
         }

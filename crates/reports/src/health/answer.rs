@@ -105,7 +105,7 @@ impl<'a> Answer<'a> {
         }
     }
 
-    /// The nodes and the history of release 0.3.0 have anomalies, but no faults.
+    /// For an anomaly that has no fault record.
     fn of_anomaly(anomaly: &'a Anomaly) -> Self {
         Self {
             verdict: Verdict::Warning,

@@ -10,6 +10,7 @@ use super::USERS_MIN;
 use super::answer::Answer;
 use super::success::{journeys, steps};
 use super::timeline::period;
+use crate::legacy;
 
 /// An interval with few users is averaged with those before it, over at most this many in all. Later intervals are not
 /// used, so that a fall never appears before its cause.
@@ -37,9 +38,9 @@ pub struct Series {
 }
 
 #[derive(Clone, Copy, Default)]
-struct Tally {
-    succeeded: u64,
-    lost: u64,
+pub(crate) struct Tally {
+    pub(crate) succeeded: u64,
+    pub(crate) lost: u64,
 }
 
 impl Series {
@@ -80,11 +81,7 @@ fn points(snapshot: &Snapshot, steps: &[Step]) -> Vec<Point> {
 
 fn tally(snapshot: &Snapshot, interval: &Interval, step: Step) -> Tally {
     if !snapshot.counts_steps {
-        return match step {
-            Step::Link => Tally { succeeded: interval.linked, lost: sum([interval.failed, interval.unfinished]) },
-            Step::History => Tally { succeeded: interval.history_complete, lost: interval.history_failed },
-            _ => Tally::default(),
-        };
+        return legacy::tally(interval, step);
     }
     let counted = snapshot.step_series.iter().filter(|it| it.age_seconds == interval.age_seconds);
     let total = counted.flat_map(|it| &it.steps).find(|total| total.step == step);

@@ -43,8 +43,7 @@ use crate::{engine, proto as pb};
 
 /// The record format that this version writes. Later versions must read all earlier formats.
 pub const FORMAT: u8 = 1;
-/// The format of a node identity that starts with its cluster version. The first release rejects it, and therefore
-/// refuses a data directory whose upgrade has been finalized.
+/// The format of a node identity that starts with its cluster version.
 pub const VERSIONED_IDENTITY_FORMAT: u8 = 2;
 
 const HEADER_BYTES: usize = 2;

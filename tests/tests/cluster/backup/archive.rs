@@ -123,7 +123,7 @@ async fn every_removal_survives_two_restores_in_a_row() {
         // Nobody saves a backup of the restored cluster.
         let sign_out = Operator { client: &operator_client, account: &dan.account, request: users.request_id() };
         sign_out.unlink(&laptop.session, false).await.unwrap();
-        let has_two = async || if backups.names().len() >= 2 { Ok(()) } else { Err(format!("{:?}", backups.names())) };
+        let has_two = async || if backups.names().len() == 2 { Ok(()) } else { Err(format!("{:?}", backups.names())) };
         wait_for("the cluster's own backup", has_two).await;
         wait_archived(&backups, &mut cluster, &client, &users).await;
         restore(&backups, &mut cluster, &users).await;

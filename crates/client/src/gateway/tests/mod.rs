@@ -245,6 +245,14 @@ fn invalid_token_is_never_signed_out() {
 }
 
 #[test]
+fn a_genuine_token_is_signed_and_unexpired_whatever_became_of_its_session() {
+    let f = Fixture::new();
+    f.end(&[2]);
+    let tokens = [token(1), token(2), expiring(NOW_S - 1), signed(&claims(1), ISSUER, 9), String::new()];
+    assert_eq!(tokens.map(|token| f.state.is_genuine(&token)), [true, true, false, false, false]);
+}
+
+#[test]
 fn valid_token_yields_session_and_is_cached() {
     let fixture = Fixture::new();
     let token = token(1);

@@ -20,11 +20,11 @@ use kindred_wire::convert::raw;
 use kindred_wire::pb::admin::v1 as pb;
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::Consistency;
-use kindred_wire::status::{Failure, WHY};
+use kindred_wire::status::Failure;
 use tonic::Status;
 
 use self::scan::{Found, Scan, Snapshot, resharding_failure};
-use crate::request::reply::{invalid, unexpected};
+use crate::request::reply::unexpected;
 use crate::routing::accounts::AccountRouter;
 use crate::routing::version_checks::VersionChecks;
 use crate::routing::{MIGRATION_RETRY_MS, ShardRouter};
@@ -44,9 +44,7 @@ pub(super) fn start(
     let map = router.shards().map();
     let epoch = request.after.as_ref().map_or(map.epoch, |cursor| cursor.map_epoch.max(FIRST_EPOCH));
     let (shard, after) = decode_cursor(request.after)?;
-    if shard != 0 {
-        return Err(invalid("after").with(WHY, "the cursor is from an earlier release; start a new export"));
-    }
+    crate::legacy::refuse_cursor_in(shard)?;
     if epoch > map.epoch {
         return Err(Failure::new(Reason::ShardUnavailable));
     }

@@ -10,6 +10,7 @@ use kindred_health::snapshot::{SessionCount, SessionEvent};
 use kindred_health::sources::Sources;
 use kindred_health::steps::{Labels, Step, StepResult, labels};
 use kindred_wire::app::App;
+use kindred_wire::caller::backend_name;
 use kindred_wire::convert;
 use kindred_wire::labels::PROBE_PLATFORM;
 use kindred_wire::pb::session::v1::{Device, DeviceProof, RenewTokenReply};
@@ -130,7 +131,7 @@ pub(super) fn count_sign_out(monitor: &Monitor, sign_out: &SignOut) {
     if device.platform == PROBE_PLATFORM {
         return;
     }
-    let backend = operator.as_ref().and_then(|name| name.strip_prefix("backend:")?.split(':').next());
+    let backend = operator.as_deref().and_then(backend_name);
     let signed_out =
         [(labels::SIGNED_OUT_PLATFORM, &*device.platform), (labels::SIGNED_OUT_APP_VERSION, &device.app_version)];
     let mut labels: Labels = signed_out.into_iter().chain(backend.map(|name| (labels::BACKEND, name))).collect();

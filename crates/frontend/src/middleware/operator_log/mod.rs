@@ -16,7 +16,7 @@ use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _};
 use kindred_health::recorder::label;
 use kindred_health::snapshot::OperatorAction;
-use kindred_wire::caller::{Caller, Role};
+use kindred_wire::caller::{Caller, Role, backend_name};
 use kindred_wire::reason::Reason;
 use tonic::{Request, Response, Status};
 
@@ -82,7 +82,7 @@ impl Drop for Entry {
         );
         // An app's routine changes would crowd the operators' actions out of the health history. A lock is rare,
         // and nothing else there says who set it.
-        if self.caller.name.starts_with("backend:") && !self.method.ends_with("/Lock") {
+        if backend_name(&self.caller.name).is_some() && !self.method.ends_with("/Lock") {
             return;
         }
         let shard = shard.map(|shard| format!("shard {shard}"));

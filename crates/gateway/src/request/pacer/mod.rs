@@ -10,7 +10,7 @@
 //! ```
 //!
 //! A refusal costs nearly as much CPU as a start, and an unlink cannot reach a refused device. So a client that offers
-//! to wait stays in the long queue, and only the others are told to come back.
+//! to wait stays in the long queue, and is told to come back only when that time is up.
 //!
 //! **Invariant:** neither a slow shard (P5) nor users' calls hold back the next batch for more than twice
 //! [`BATCH_WAIT_MAX`].
@@ -56,6 +56,8 @@ pub(crate) struct Pacer {
     short_queue: tokio::sync::Mutex<()>,
     /// The caller limits its length.
     long_queue: tokio::sync::Mutex<()>,
+    /// Each call in the long queue holds a clone.
+    long_waits: Arc<()>,
     batch: tokio::sync::Mutex<Batch>,
     size: Mutex<BatchSize>,
     backlog: Mutex<Backlog>,
@@ -113,6 +115,7 @@ impl Pacer {
         Self {
             short_queue: tokio::sync::Mutex::default(),
             long_queue: tokio::sync::Mutex::default(),
+            long_waits: Arc::default(),
             batch: tokio::sync::Mutex::new(Batch::new()),
             size: Mutex::new(BatchSize::new(batch_size_max, Instant::now())),
             backlog: Mutex::new(Backlog::new(Instant::now())),
@@ -153,8 +156,11 @@ impl Pacer {
             finished = self.wait_for_batch(priority) => finished,
         };
         finished.map(Turn::InBatch).ok_or_else(|| match priority {
-            Priority::ShortWait => self.backlog.lock().refuse(self.queued(), Instant::now()),
-            Priority::User | Priority::LongWait(_) => RETRY_MIN,
+            Priority::User => RETRY_MIN,
+            // Also after a long wait. If a large wave came straight back, reading its requests would take all the CPU.
+            Priority::ShortWait | Priority::LongWait(_) => {
+                self.backlog.lock().refuse(self.queued() + Arc::strong_count(&self.long_waits) - 1, Instant::now())
+            }
         })
     }
 
@@ -178,6 +184,7 @@ impl Pacer {
             Priority::LongWait(wait) => (&self.long_queue, wait, None),
             Priority::User | Priority::ShortWait => (&self.short_queue, WAIT_MAX, Some(self.place_in_queue()?)),
         };
+        let _counted = matches!(priority, Priority::LongWait(_)).then(|| self.long_waits.clone());
         let joined = async {
             let _first = queue.lock().await;
             self.join_batch().await

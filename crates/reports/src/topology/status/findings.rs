@@ -334,14 +334,10 @@ pub(super) fn users(snapshot: &Snapshot, gateways: &[Gateway]) -> Vec<Finding> {
     unrecorded_anomalies(snapshot).map(anomaly).chain(faults).collect()
 }
 
-/// The anomalies that affect users while no fault says so. A record opens a few seconds after its anomaly, and earlier
-/// releases have neither records nor severities.
+/// The anomalies that affect users while no fault says so. A record opens a few seconds after its anomaly.
 fn unrecorded_anomalies(snapshot: &Snapshot) -> impl Iterator<Item = &Anomaly> {
     let is_recorded = snapshot.faults.iter().any(|fault| fault.is_open() && fault.severity != Severity::Notice);
-    snapshot
-        .anomalies
-        .iter()
-        .filter(move |it| !is_recorded && (it.severity != Severity::Notice || !snapshot.counts_steps))
+    snapshot.anomalies.iter().filter(move |it| !is_recorded && it.severity != Severity::Notice)
 }
 
 fn fault(fault: &Fault) -> Finding {

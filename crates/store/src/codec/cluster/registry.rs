@@ -103,8 +103,8 @@ impl Codec<pb::Registry> for Registry {
             archive,
         } = self;
         let Settings(settings) = settings;
-        let format =
-            (*cluster_version > ClusterVersion::INITIAL).then(|| to_message!(ClusterFormat, cluster_version, settings));
+        let format = crate::legacy::records_format(*cluster_version)
+            .then(|| to_message!(ClusterFormat, cluster_version, settings));
         let linking = (*linking != Linking::default()).then(|| linking.to_proto());
         let trust = (*trust != Trust::default()).then(|| trust.to_proto());
         to_message!(

@@ -86,7 +86,7 @@ ticket_codec! {
 
 fn stored_state(ticket: &Ticket) -> pb::ticket::State {
     match &ticket.state {
-        TicketState::Linked { account, receipt, envelope } if ticket.is_compact() => {
+        TicketState::Linked { account, receipt, envelope } if crate::legacy::packs_receipt(ticket) => {
             pb::ticket::State::Linked(to_message!(Linked { receipt: Some(packed_receipt(receipt)) }, account, envelope))
         }
         state => state.to_proto(),

@@ -39,7 +39,7 @@ pub(super) struct Args {
     /// The `kindred` binary of the last release.
     #[arg(long, value_name = "BINARY")]
     from: PathBuf,
-    /// Use five nodes that began with this `kindred` binary of release 0.1.0, instead of three of a new cluster.
+    /// Use five nodes that began with this `kindred` binary of the oldest release, instead of three of a new cluster.
     #[arg(long, value_name = "BINARY")]
     began_with: Option<PathBuf>,
     /// Seed for the clients' choices. Timing is not reproducible.

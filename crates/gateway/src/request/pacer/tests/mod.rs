@@ -112,7 +112,8 @@ async fn devices_that_offer_to_wait_call_once_and_hold_back_neither_other_client
         sleep(1_000 * MS).await;
         assert!(timeout(500 * MS, site.pacer.call(ShortWait, || site.serve(MS))).await.unwrap().is_ok());
         assert!(timeout(101 * MS, site.pacer.turn(LONG_WAIT, sleep(100 * MS))).await.unwrap().is_ok());
-        assert_eq!(site.pacer.turn(LongWait(7_000 * MS), pending()).await.err(), Some(RETRY_MIN));
+        let delay = site.pacer.turn(LongWait(7_000 * MS), pending()).await.err();
+        assert!(delay > Some(2 * RETRY_MIN), "{delay:?} would bring it back while thousands still wait");
     };
     let ((share, refusals), ()) = tokio::join!(site.wave(20_000, LONG_WAIT, |_| MS), others);
     assert!(share > 0.9 && refusals == 0.0, "{refusals} refusals per device, at a share of {share}");

@@ -104,13 +104,16 @@ async fn a_wave_that_exceeds_the_memory_budget_waits_and_evicts_nobody() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_forged_token_gets_no_place_in_the_long_queue_and_one_session_only_a_few() {
-    for (is_genuine, places) in [(false, 0), (true, 16)] {
+async fn forged_tokens_and_one_session_get_few_places_in_the_long_queue() {
+    // A flood of forgeries gets 500 places with a probability of 1e-14.
+    for (is_genuine, sessions, places) in [(false, 2_000, 0..500), (true, 1, 16..17)] {
         let gateway = gateway_with(Config::new(Ownership::OpenRegistration), is_genuine);
         let _stopped = gateway.0.quotas.reconnects.batch.lock().await;
-        let watches = (0..40).map(|_| send(&gateway, watch_request(LIVE, 0), CancellationToken::new()));
+        let request = |number: u128| watch_request(SessionId((number % sessions).to_be_bytes()), 0);
+        let watches = (0..2_000).map(|number| send(&gateway, request(number), CancellationToken::new()));
         let responses = futures::future::join_all(watches).await;
-        assert_eq!(responses.iter().filter(|response| is_queued(response.headers())).count(), places);
+        let queued = responses.iter().filter(|response| is_queued(response.headers())).count();
+        assert!(places.contains(&queued), "{queued}");
     }
 }
 
