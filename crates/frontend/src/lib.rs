@@ -31,7 +31,7 @@
 //! | `health`, `tokens`, `watches` | Counts of pairings; signing keys; when a watch reads |
 //! | `activity`, `proofs`, `suspensions` | When sessions were last used; device proofs; unlinks during an outage |
 //! | `routing` | Reaching the shard of an account or a ticket |
-//! | `admission` | Which calls run under load |
+//! | `admission`, `legacy` | Which calls run under load; what remains for old data |
 //! | `deadline`, `request` | The time that a call has left; principals, submissions and parts of replies |
 //! | `log_limiter`, `metrics`, `reflection` | Throttled logging; metric names; gRPC reflection |
 //! | `cache` | The bounded cache that the rows above use |

@@ -4,13 +4,11 @@ use kindred_health::outcome::sum;
 use kindred_health::snapshot::Interval;
 use kindred_health::steps::Step;
 
-use crate::health::series::Tally;
-
-/// What the funnel of such a snapshot says about a step.
-pub(crate) fn tally(interval: &Interval, step: Step) -> Tally {
+/// The successes and losses that the funnel of such a snapshot has for a step.
+pub(crate) fn tally(interval: &Interval, step: Step) -> (u64, u64) {
     match step {
-        Step::Link => Tally { succeeded: interval.linked, lost: sum([interval.failed, interval.unfinished]) },
-        Step::History => Tally { succeeded: interval.history_complete, lost: interval.history_failed },
-        _ => Tally::default(),
+        Step::Link => (interval.linked, sum([interval.failed, interval.unfinished])),
+        Step::History => (interval.history_complete, interval.history_failed),
+        _ => (0, 0),
     }
 }

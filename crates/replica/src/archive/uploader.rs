@@ -11,11 +11,12 @@ use kindred_core::id::ShardId;
 use kindred_core::mutant;
 use kindred_core::state_machine::command::{Command, Entry};
 use kindred_store::codec::decode_entry;
+use kindred_wire::shards::ArchiveReport;
 use openraft::EntryPayload;
 use openraft::storage::RaftLogReader as _;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{ArchiveStore, Stored, encode_segment, new_shard_index, timeline_of};
+use super::{ArchiveStore, Stored, encode_segment, timeline_of};
 use crate::base::types::LogEntry;
 use crate::host::registry::RegistryCache;
 use crate::identity::Identity;
@@ -23,14 +24,13 @@ use crate::raft::log_store::LogStore;
 use crate::replica::Replica;
 use crate::state::archive_progress::{ArchiveProgress, ShardProgress};
 use crate::transport::client::PeerPool;
+use crate::transport::frames::proto::ReplicaReport;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The least time between two uploads of a shard, which bounds the number of files.
 const UPLOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// Any replica uploads a change that has waited this long. It covers an upload and the report of it.
 const TAKEOVER_AFTER: Duration = Duration::from_secs(5);
-/// A replica that lacks the archive's next entry waits this long, so that one which has the entry takes over first.
-const SKIP_AFTER: Duration = Duration::from_secs(10);
 /// An upload counts as failed after this time. It is still awaited, because it may be holding a thread.
 const OVERDUE_AFTER: Duration = Duration::from_secs(10);
 /// Ticks alone are uploaded this rarely, so that an idle cluster writes few files.
@@ -183,9 +183,11 @@ impl Uploader {
         let waited = waiting_since.map(|since| since.elapsed()).or(idle)?;
         let is_paced = cursor.upload.is_some() || cursor.attempted_at.is_some_and(|at| at.elapsed() < UPLOAD_INTERVAL);
         let is_last_resort = waited >= TAKEOVER_AFTER;
-        let end = archived.max(new_shard_index(timeline_of(&self.identity)?));
-        let would_skip = first > end + 1 && waited < SKIP_AFTER;
-        if is_paced || would_skip || !(is_last_resort || replica.is_leader() || self.is_responsible(replica)) {
+        if is_paced || !(is_last_resort || replica.is_leader() || self.is_responsible(replica)) {
+            return None;
+        }
+        // A replica that began with a snapshot would leave a gap, so it waits for the other one to take over.
+        if first > archived + 1 && self.can_peer_upload(shard, archived + 1) {
             return None;
         }
         mutant! { if crate::mutants::archives_only_on_leaders(replica.is_leader()) { return None } }
@@ -252,12 +254,22 @@ impl Uploader {
     pub(crate) fn is_responsible(&self, replica: &Replica) -> bool {
         let Some(leader) = replica.leader() else { return false };
         let members: Vec<_> = replica.members().into_iter().map(|member| member.node).collect();
-        let may_reach = |name: &&String| {
-            let report = self.peers.info_of(name).map(|info| info.archive);
-            report.is_some_and(|report| report.is_working || report.problem.is_empty())
-        };
+        let may_reach = |name: &&String| self.peers.info_of(name).is_some_and(|info| may_reach(&info.archive));
         *std::iter::once(&leader).chain(&members).find(may_reach).unwrap_or(&leader) == self.identity.name
     }
+
+    fn can_peer_upload(&self, shard: ShardId, index: u64) -> bool {
+        self.peers.all().iter().any(|peer| {
+            let has_entry = |report: ReplicaReport| (report.first_index..=report.durable_index).contains(&index);
+            peer.replica_report(shard).is_some_and(has_entry)
+                && peer.with_report(|report| may_reach(&report.info.archive)) == Some(true)
+        })
+    }
+}
+
+/// Whether the node has not failed to reach the location.
+fn may_reach(report: &ArchiveReport) -> bool {
+    report.is_working || report.problem.is_empty()
 }
 
 /// The last of the entries `first..=last` that has a command other than a tick. Under load it decodes one entry.

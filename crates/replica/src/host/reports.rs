@@ -57,6 +57,7 @@ impl LocalReplica {
             replica: self.id,
             durable_index: self.log.durable_commit_index(),
             archived_index: archive.archived(self.state.shard).unwrap_or_default(),
+            first_index: self.log.first_index(),
             checksum_index: checksum.map_or(0, |checksum| checksum.index),
             checksum: checksum.map_or(0, |checksum| checksum.value),
         }

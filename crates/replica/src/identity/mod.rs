@@ -314,7 +314,12 @@ impl StoredIdentity {
             return Err(Error::RestoreUnfinished);
         }
         if record.first() != Some(&codec::VERSIONED_IDENTITY_FORMAT) {
-            return crate::legacy::unversioned_identity(&record).map(Some);
+            // The layout of cluster version 1 has no `format`. Only `crate::legacy` accepts that version.
+            let format = DataFormat { version: ClusterVersion::INITIAL, settings: Settings::default() };
+            return Ok(Some(Self {
+                format,
+                ..Self::decode(codec::unwrap_record(codec::Kind::NodeIdentity, &record)?)?
+            }));
         }
         let mut input = codec::unwrap_record_as(codec::VERSIONED_IDENTITY_FORMAT, codec::Kind::NodeIdentity, &record)?;
         let stored = ClusterVersion::read_from(&mut input.clone())?;

@@ -4,12 +4,13 @@
 //! A node, a restore and a recovery all raise such data to the previous version by rewriting one record, the identity.
 //! Logs and states stay as they are, because each entry names the rules that apply it ([`kindred_core::legacy`]). The
 //! nodes then commit the version to the node registry, as they do in a new cluster.
+//!
+//! `identity`, which is a layer below, decodes its own record of version 1.
 
 mod migration;
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use kindred_core::cluster::registry::Registry;
 use kindred_core::cluster::settings::Settings;
 use kindred_core::cluster::shard_map::{FIRST_EPOCH, ShardMap};
@@ -18,21 +19,14 @@ use kindred_core::id::ShardId;
 use kindred_core::legacy::{UPGRADED_FROM, is_upgraded};
 use kindred_core::state::Key;
 use kindred_store::engine::Engine;
-use kindred_store::{codec, keys};
+use kindred_store::keys;
 use kindred_wire::pb::admin::v1::{BackupRecord, BackupShardSummary};
 
 pub use self::migration::version_to_migrate;
 pub(crate) use self::migration::{Migration, is_same_incarnation, must_restore_tag};
-use crate::base::codec::Compact as _;
 use crate::error::Error;
-use crate::identity::{DataFormat, StoredIdentity};
+use crate::identity::DataFormat;
 use crate::state::stored::{stored_record, stored_shards};
-
-/// Reads an identity of cluster version 1, which has no `format`.
-pub(crate) fn unversioned_identity(record: &Bytes) -> Result<StoredIdentity, Error> {
-    let format = DataFormat { version: ClusterVersion::INITIAL, settings: Settings::default() };
-    Ok(StoredIdentity { format, ..StoredIdentity::decode(codec::unwrap_record(codec::Kind::NodeIdentity, record)?)? })
-}
 
 /// Cluster version 1 records no settings, so its regions are those of the configuration.
 pub(crate) fn records_regions(version: ClusterVersion) -> bool {

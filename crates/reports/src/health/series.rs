@@ -38,9 +38,9 @@ pub struct Series {
 }
 
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Tally {
-    pub(crate) succeeded: u64,
-    pub(crate) lost: u64,
+struct Tally {
+    succeeded: u64,
+    lost: u64,
 }
 
 impl Series {
@@ -81,7 +81,8 @@ fn points(snapshot: &Snapshot, steps: &[Step]) -> Vec<Point> {
 
 fn tally(snapshot: &Snapshot, interval: &Interval, step: Step) -> Tally {
     if !snapshot.counts_steps {
-        return legacy::tally(interval, step);
+        let (succeeded, lost) = legacy::tally(interval, step);
+        return Tally { succeeded, lost };
     }
     let counted = snapshot.step_series.iter().filter(|it| it.age_seconds == interval.age_seconds);
     let total = counted.flat_map(|it| &it.steps).find(|total| total.step == step);

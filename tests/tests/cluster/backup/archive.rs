@@ -120,10 +120,10 @@ async fn every_removal_survives_two_restores_in_a_row() {
         assert!(operator_client.region_keys().await.unwrap().iter().all(|key| key.name != retired));
         assert_eq!(operator_client.trust().await.unwrap().refused[0].id, STOLEN);
 
-        // Nobody saves a backup of the restored cluster.
+        // Nobody saves a backup of the restored cluster. It saves another if a node joins while it saves its first.
         let sign_out = Operator { client: &operator_client, account: &dan.account, request: users.request_id() };
         sign_out.unlink(&laptop.session, false).await.unwrap();
-        let has_two = async || if backups.names().len() == 2 { Ok(()) } else { Err(format!("{:?}", backups.names())) };
+        let has_two = async || if backups.names().len() >= 2 { Ok(()) } else { Err(format!("{:?}", backups.names())) };
         wait_for("the cluster's own backup", has_two).await;
         wait_archived(&backups, &mut cluster, &client, &users).await;
         restore(&backups, &mut cluster, &users).await;

@@ -77,7 +77,10 @@ async fn only_the_owners_recent_login_joins(app: &App) {
     for claims in [json!({ "iat": old }), json!({ "auth_time": old }), json!({ "iat": null })] {
         assert_eq!(refusal(join(site, &app.login(claims), "ann").await.map(drop)), INVALID);
     }
-    assert_eq!(refusal(join(site, &app.login(json!({ "sub": "bob" })), "ann").await.map(drop)), "CALLER_NOT_ALLOWED");
+    assert_eq!(
+        refusal(join(site, &app.login(json!({ "sub": "bob" })), "ann").await.map(drop)),
+        "CALLER_NOT_ALLOWED account"
+    );
     let open = site.gateway("--open-registration").await;
     assert_eq!(refusal(join(site, &open.browser(), "ann").await.map(drop)), "CALLER_NOT_ALLOWED");
     assert_eq!(refusal(site.operator.account(&id("ann"), "").await), "ACCOUNT_NOT_FOUND");

@@ -247,7 +247,7 @@ async fn only_the_gateway_dates_a_login() {
         assert_eq!(refusal(register(site, &timeless, "d").await), INVALID);
         // Only Entra's `oid` is the provider's own, and not an attribute that a user may have set.
         let not_entra = gateway.browser().bearer(&key.jwt(json!({ "oid": "e" })));
-        assert_eq!(refusal(register(site, &not_entra, "e").await), "CALLER_NOT_ALLOWED");
+        assert_eq!(refusal(register(site, &not_entra, "e").await), "CALLER_NOT_ALLOWED account");
 
         let open = site.gateway(&format!("--open-registration --address {address}")).await;
         register(site, &open.browser().with(LOGIN_UNDATED_METADATA, "true"), "f").await.unwrap();

@@ -182,7 +182,10 @@ async fn register_and_recovery_need_the_owners_jwt() {
             assert_eq!(refusal(register(&site, &browser.bearer(&jwt), "ann").await), INVALID, "{what}");
         }
         for (account, signed) in [("bob", "bob"), ("ann", "bob"), ("bob", "ann")] {
-            assert_eq!(register_once(&site, &browser.bearer(&good), account, signed).await, "CALLER_NOT_ALLOWED");
+            assert_eq!(
+                register_once(&site, &browser.bearer(&good), account, signed).await,
+                "CALLER_NOT_ALLOWED account"
+            );
         }
         assert_eq!(refusal(site.operator.account(&id("ann"), "").await), "ACCOUNT_NOT_FOUND");
         assert_eq!(register(&site, &browser.bearer(&good), "ann").await.unwrap(), "eu");
@@ -199,7 +202,7 @@ async fn register_and_recovery_need_the_owners_jwt() {
         assert_eq!(refusal(recover(&site, &refreshed, "ann").await), INVALID);
         let bob = browser.bearer(&key.jwt(json!({ "sub": "bob", "aud": "ios", "iat": now - 301, "auth_time": 1 })));
         register(&site, &bob, "bob").await.unwrap();
-        assert_eq!(refusal(recover(&site, &browser.bearer(&good), "bob").await), "CALLER_NOT_ALLOWED");
+        assert_eq!(refusal(recover(&site, &browser.bearer(&good), "bob").await), "CALLER_NOT_ALLOWED account");
         recover(&site, &browser.bearer(&good), "ann").await.unwrap();
         assert!(site.operator.sessions(&id("ann"), "").await.unwrap().recovery.is_some());
 
@@ -256,7 +259,7 @@ async fn ownership_must_be_configured_and_fails_closed() {
         let from_file =
             site.gateway(&format!("{PROVIDER} --jwks jwks.json --account-claim uid --home-region eu")).await;
         let browser = from_file.browser().bearer(&key.jwt(json!({ "uid": 42 })));
-        assert_eq!(refusal(register(&site, &browser, "ann").await), "CALLER_NOT_ALLOWED");
+        assert_eq!(refusal(register(&site, &browser, "ann").await), "CALLER_NOT_ALLOWED account");
         register(&site, &browser, "42").await.unwrap();
         let refused = super::join::join(&site, &browser, "42").await.map(drop);
         assert!(refused.as_ref().is_err_and(|error| error.to_string().contains("accounts.join")), "{refused:?}");
