@@ -186,8 +186,9 @@ impl Uploader {
         if is_paced || !(is_last_resort || replica.is_leader() || self.is_responsible(replica)) {
             return None;
         }
-        // A replica that began with a snapshot would leave a gap, so it waits for the other one to take over.
-        if first > archived + 1 && self.can_peer_upload(shard, archived + 1) {
+        // A replica that began with a snapshot would leave a gap, so it waits for another one to take over. The peers'
+        // reports may be older than the snapshot, so they decide only once the peers have had their turn.
+        if first > archived + 1 && (!is_last_resort || self.can_peer_upload(shard, archived + 1)) {
             return None;
         }
         mutant! { if crate::mutants::archives_only_on_leaders(replica.is_leader()) { return None } }

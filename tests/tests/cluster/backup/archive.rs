@@ -146,6 +146,8 @@ async fn a_leader_that_began_with_a_snapshot_leaves_no_gap() {
         wait_archived(&backups, &mut cluster, &client, &users).await;
         let before = archived(&backups);
 
+        // A restored shard grows from one voter, and can lose none until it has three.
+        cluster.wait_converged(&[0, 1, 2]).await.unwrap();
         cluster.nodes[0].kill();
         cluster.nodes[0].wipe().unwrap();
         cluster.nodes[0].spawn().unwrap();
