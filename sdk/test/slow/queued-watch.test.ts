@@ -1,4 +1,5 @@
-import { once, setMaxListeners } from 'node:events';
+import { once } from 'node:events';
+import { Agent, request } from 'node:http';
 import { type AddressInfo, connect, createServer } from 'node:net';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, onTestFinished, test } from 'vitest';
@@ -23,21 +24,26 @@ async function distantNode(): Promise<string> {
   return `127.0.0.1:${(server.address() as AddressInfo).port}`;
 }
 
-/** Keeps the gateway's queue full of empty requests. Returns once one has waited for seconds. */
+/**
+ * Keeps the gateway's queue full of empty requests. Returns once one has waited for seconds. With `fetch`, the crowd
+ * would take so much CPU time that the devices in this process would miss their deadlines.
+ */
 function crowd(url: string, token: string, signal: AbortSignal): Promise<void> {
   const type = 'application/grpc-web+proto';
   const headers = { 'content-type': type, accept: `${type}; wait=25`, authorization: `Bearer ${token}` };
-  const request = { method: 'POST', headers, body: new Uint8Array(5), signal };
-  setMaxListeners(0, signal);
+  const agent = new Agent({ keepAlive: true, maxFreeSockets: CROWD });
+  signal.addEventListener('abort', () => agent.destroy());
   return new Promise((resolve) => {
-    const keepCalling = async () => {
-      for (;;) {
-        const response = await fetch(`${url}/kindred.session.v1.Session/WatchAccount`, request);
-        if (response.headers.get('content-type')?.includes('queued')) resolve();
-        await response.arrayBuffer();
-      }
+    const keepCalling = () => {
+      if (signal.aborted) return;
+      request(`${url}/kindred.session.v1.Session/WatchAccount`, { method: 'POST', headers, agent }, (response) => {
+        if (response.headers['content-type']?.includes('queued')) resolve();
+        response.on('end', keepCalling).resume();
+      })
+        .on('error', () => {})
+        .end(new Uint8Array(5));
     };
-    for (let count = 0; count < CROWD; count++) keepCalling().catch(() => {});
+    for (let count = 0; count < CROWD; count++) keepCalling();
   });
 }
 
