@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use protox::prost_reflect::{DescriptorPool, FieldDescriptor, Kind, MessageDescriptor};
 
-const FILES: [&str; 29] = [
+const FILES: [&str; 30] = [
     "kindred/error/v1/error.proto",
     "kindred/session/v1/model.proto",
     "kindred/session/v1/nonces.proto",
@@ -27,6 +27,7 @@ const FILES: [&str; 29] = [
     "kindred/admin/v1/placement.proto",
     "kindred/admin/v1/regions.proto",
     "kindred/admin/v1/trust.proto",
+    "kindred/status/v1/facts.proto",
     "kindred/status/v1/gateways.proto",
     "kindred/status/v1/inspection.proto",
     "kindred/status/v1/status.proto",

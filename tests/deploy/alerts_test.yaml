@@ -212,31 +212,26 @@ tests:
               summary: The cluster sheds more than 5% of calls.
               runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredoverloaded
 
-  # Neither failed handoffs nor a few failures at night count.
-  - name: KindredPairingsFailing
+  # A fact that keeps no user out does not page.
+  - name: KindredOutage
     interval: 1m
     input_series:
-      - series: 'kindred_frontend_pairing_failures_total{namespace="failing", instance="a", stage="link"}'
-        values: 0+40x30
-      - series: 'kindred_frontend_pairing_failures_total{namespace="failing", instance="a", stage="history"}'
+      - series: 'kindred_frontend_facts{namespace="failing", instance="a", kind="no_quorum", critical="true"}'
+        values: 0x4 1x4 0x20
+      - series: 'kindred_frontend_facts{namespace="healthy", instance="a", kind="node_down", critical="true"}'
         values: 0x30
-      - series: 'kindred_frontend_pairing_steps_total{namespace="failing", instance="a", step="linked"}'
-        values: 0+100x30
-      - series: 'kindred_frontend_pairing_failures_total{namespace="healthy", instance="a", stage="link"}'
-        values: 0+2x30
-      - series: 'kindred_frontend_pairing_failures_total{namespace="healthy", instance="a", stage="history"}'
-        values: 0+90x30
-      - series: 'kindred_frontend_pairing_steps_total{namespace="healthy", instance="a", step="linked"}'
-        values: 0+1x30
+      - series: 'kindred_frontend_facts{namespace="healthy", instance="a", kind="node_down", critical="false"}'
+        values: 1x30
     alert_rule_test:
-      - {alertname: KindredPairingsFailing, eval_time: 0m, exp_alerts: []}
-      - alertname: KindredPairingsFailing
-        eval_time: 20m
+      - {alertname: KindredOutage, eval_time: 4m, exp_alerts: []}
+      - {alertname: KindredOutage, eval_time: 10m, exp_alerts: []}
+      - alertname: KindredOutage
+        eval_time: 5m
         exp_alerts:
-          - exp_labels: {severity: critical, namespace: failing}
+          - exp_labels: {severity: critical, namespace: failing, kind: no_quorum}
             exp_annotations:
-              summary: More than a quarter of the attempts to link a device fail.
-              runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredpairingsfailing
+              summary: A known fault keeps users out (no_quorum).
+              runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredoutage
 
   # Only one node reports it, and other outcomes do not count.
   - name: KindredLinksUnusual
@@ -292,7 +287,7 @@ tests:
         values: 0x30
       - series: 'kindred_frontend_anomalies{namespace="healthy", instance="a", outcome="signed_out"}'
         values: 0x30
-      - series: 'kindred_frontend_anomalies{namespace="healthy", instance="a", outcome="renewal_stopped"}'
+      - series: 'kindred_frontend_anomalies{namespace="healthy", instance="a", outcome="renewal_refused"}'
         values: 1x30
     alert_rule_test:
       - {alertname: KindredSignOutWave, eval_time: 4m, exp_alerts: []}
@@ -309,11 +304,11 @@ tests:
   - name: KindredRenewalsStopped
     interval: 1m
     input_series:
-      - series: 'kindred_frontend_anomalies{namespace="failing", instance="a", outcome="renewal_stopped"}'
+      - series: 'kindred_frontend_anomalies{namespace="failing", instance="a", outcome="renewal_refused"}'
         values: 0x4 1x25
-      - series: 'kindred_frontend_anomalies{namespace="failing", instance="c", outcome="renewal_stopped"}'
+      - series: 'kindred_frontend_anomalies{namespace="failing", instance="c", outcome="renewal_refused"}'
         values: 0x30
-      - series: 'kindred_frontend_anomalies{namespace="healthy", instance="a", outcome="renewal_stopped"}'
+      - series: 'kindred_frontend_anomalies{namespace="healthy", instance="a", outcome="renewal_refused"}'
         values: 0x30
       - series: 'kindred_frontend_anomalies{namespace="healthy", instance="a", outcome="handoff_stalled"}'
         values: 1x30
@@ -324,7 +319,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, namespace: failing}
             exp_annotations:
-              summary: Unusually many sessions are refused a token, or have stopped asking for one.
+              summary: Unusually many sessions are refused a token.
               runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredrenewalsstopped
 
   - name: KindredSlowCommits
@@ -852,32 +847,6 @@ tests:
             exp_annotations: *KindredTelemetryDropped
 
   # It fires during an outage from minute 10 to 14, and not afterwards. A brief one does not count.
-  - name: KindredPairingsFailing
-    interval: 1m
-    input_series:
-      - series: 'kindred_frontend_pairing_failures_total{namespace="failing", instance="a", stage="link"}'
-        values: 0x10 500+500x3 2000x15
-      - series: 'kindred_frontend_pairing_steps_total{namespace="failing", instance="a", step="linked"}'
-        values: 0+100x10 1000x3 1100+100x15
-      - series: 'kindred_frontend_pairing_failures_total{namespace="healthy", instance="a", stage="link"}'
-        values: 0x10 100x19
-      - series: 'kindred_frontend_pairing_steps_total{namespace="healthy", instance="a", step="linked"}'
-        values: 0+100x30
-    alert_rule_test:
-      - {alertname: KindredPairingsFailing, eval_time: 10m, exp_alerts: []}
-      - {alertname: KindredPairingsFailing, eval_time: 16m, exp_alerts: []}
-      - {alertname: KindredPairingsFailing, eval_time: 21m, exp_alerts: []}
-      - {alertname: KindredPairingsFailing, eval_time: 22m, exp_alerts: []}
-      - {alertname: KindredPairingsFailing, eval_time: 23m, exp_alerts: []}
-      - alertname: KindredPairingsFailing
-        eval_time: 12m
-        exp_alerts:
-          - exp_labels: {severity: critical, namespace: failing}
-            exp_annotations:
-              summary: More than a quarter of the attempts to link a device fail.
-              runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredpairingsfailing
-
-  # It fires during an outage from minute 10 to 14, and not afterwards. A brief one does not count.
   - name: KindredCallsFailing
     interval: 1m
     input_series:
@@ -997,9 +966,9 @@ tests:
       - series: 'kindred_frontend_faults{namespace="healthy", instance="a", severity="critical"}'
         values: 1x20
     alert_rule_test:
-      - {alertname: KindredFaultOpen, eval_time: 4m, exp_alerts: []}
+      - {alertname: KindredFaultOpen, eval_time: 6m, exp_alerts: []}
       - alertname: KindredFaultOpen
-        eval_time: 5m
+        eval_time: 7m
         exp_alerts:
           - exp_labels: {severity: warning, namespace: failing}
             exp_annotations:

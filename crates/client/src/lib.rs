@@ -369,6 +369,7 @@ impl Client {
         let time_left = || self.call_timeout.map_or(Duration::MAX, |limit| limit.saturating_sub(started.elapsed()));
         let mut attempts = 0;
         let mut transport_error = None::<Status>;
+        let mut refusal = None::<Status>;
         loop {
             let (node, channel) = self.channel();
             let sent = resend_if_unsent(|| attempt(node, channel.clone()));
@@ -385,15 +386,18 @@ impl Client {
             };
             attempts += 1;
             let is_futile = !may_retry(&status) || self.retry_policy.is_limited_for_too_long(&status);
+            // A node that is down says less than one that has answered, and the attempt on it had no effect.
+            let is_unsent = kindred_wire::status::causes(&status).any(|error| error.is::<tonic::ConnectError>());
+            refusal = if is_unsent { refusal } else { Reason::of(&status).map(|_| status.clone()) };
             if is_futile || attempts >= self.retry_policy.attempts || !self.retries.take() {
-                return Err(status.into());
+                return Err(refusal.unwrap_or(status).into());
             }
             if may_be_local_to_node(&status) {
                 self.fail_over(node);
             }
             let backoff = self.backoff(&status, attempts);
             if backoff >= time_left() {
-                return Err(status.into());
+                return Err(refusal.unwrap_or(status).into());
             }
             transport_error = Reason::of(&status).is_none().then_some(status);
             tokio::time::sleep(backoff).await;

@@ -17,6 +17,8 @@ use super::rollout::show::{STALE_WARNING, author, event_json};
 pub(super) enum Command {
     /// Enter incident mode: pause idle sweeps and rollouts, throttle new tickets, and ask for confirmation before
     /// signing out all others, or signing out or replacing a primary.
+    ///
+    /// Without a quorum, it only shows users the message, until the open faults have ended. So does `update`.
     Open {
         /// One line for users, of at most 256 bytes. It is shown in the public status and in refusals.
         #[arg(long, value_name = "TEXT")]
@@ -60,6 +62,11 @@ pub(super) enum Command {
 
 pub(super) async fn run(client: &Client, command: Command, output: Output) -> anyhow::Result<()> {
     let request_id = new_request_id();
+    if let Command::Open { message, .. } | Command::Update { message, .. } = &command
+        && client.get_linking().await.rpc_context("get the incidents")?.is_stale
+    {
+        return post_notice(client, message, output).await;
+    }
     match command {
         Command::Open { message, region, tickets_per_second } => {
             let region = region.unwrap_or_default();
@@ -94,6 +101,13 @@ pub(super) async fn run(client: &Client, command: Command, output: Output) -> an
         Command::Report(args) => incident_report::run(client, args, output).await,
         Command::List => list(&client.get_linking().await.rpc_context("list")?, output),
     }
+}
+
+async fn post_notice(client: &Client, message: &str, output: Output) -> anyhow::Result<()> {
+    client.post_notice(message).await.rpc_context("post a notice")?;
+    let text = "The cluster has no quorum, so no incident was opened or changed. Users see your message until the \
+                open faults have ended.";
+    output.print(&json!({ "incident": null, "notice": message }), text)
 }
 
 async fn only_open_incident(client: &Client, action: &str) -> anyhow::Result<u64> {

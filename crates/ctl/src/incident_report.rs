@@ -23,7 +23,8 @@ const KEPT_MS: u64 = 1_000 * HISTORY_KEPT_SECONDS as u64;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// Incident id. The period then runs from 30 minutes before it was opened to 10 minutes after it was closed.
+    /// Incident id. The period then runs from 30 minutes before it was opened to 10 minutes after it was closed, but
+    /// not into another incident.
     /// Without an id or a period, it is the latest incident, or the last hour if the history has none.
     id: Option<u64>,
     #[command(flatten)]
@@ -43,9 +44,10 @@ pub(super) async fn run(client: &Client, args: Args, output: Output) -> anyhow::
         (None, None) => linking.incidents.iter().max_by_key(|it| it.id).filter(|it| span(it).end > oldest_ms),
         (None, Some(_)) => None,
     };
+    let own_span = incident.map(|it| span_between(it, &linking.incidents));
     let PeriodArgs { since, until } = args.period;
-    let since = since.or(incident.map(|it| span(it).start));
-    let until = until.or(incident.map(|it| span(it).end));
+    let since = since.or(own_span.as_ref().map(|it| it.start));
+    let until = until.or(own_span.map(|it| it.end));
     let period = PeriodArgs { since, until }.resolve(PERIOD_DEFAULT_MS)?;
     let period = period.start.max(oldest_ms)..period.end.min(now_ms());
     if period.is_empty() {
@@ -56,7 +58,7 @@ pub(super) async fn run(client: &Client, args: Args, output: Output) -> anyhow::
     let seconds = u32::try_from((period.end - period.start).div_ceil(1_000)).unwrap_or(u32::MAX);
     let history = client.health_history(seconds.min(HISTORY_KEPT_SECONDS), period.end).await;
     let history: Snapshot = history.rpc_context("report")?.into();
-    let page = kindred_console::incident_report(incident.map(|it| it.id), &history, &linking);
+    let page = kindred_console::incident_report(incident, &history, &linking);
 
     let name = || format!("incident-report-{}.html", timestamp(now_ms()).replace(' ', "T").replace(':', ""));
     let path = args.out.unwrap_or_else(|| name().into());
@@ -74,4 +76,12 @@ pub(super) async fn run(client: &Client, args: Args, output: Output) -> anyhow::
 fn span(incident: &Incident) -> Range<u64> {
     let opened_ms = incident.opened.as_ref().map_or(0, |event| event.wall_ms);
     opened_ms.saturating_sub(LEAD_MS)..incident.closed.as_ref().map_or_else(now_ms, |event| event.wall_ms + TAIL_MS)
+}
+
+/// Its span, without the times in which an earlier incident was still open or a later one already was.
+fn span_between(incident: &Incident, all: &[Incident]) -> Range<u64> {
+    let opened_ms = |it: &Incident| it.opened.as_ref().map_or(0, |event| event.wall_ms);
+    let closed_ms = |it: &Incident| it.closed.as_ref().map_or(u64::MAX, |event| event.wall_ms);
+    let start = all.iter().map(closed_ms).filter(|ms| *ms <= opened_ms(incident)).fold(span(incident).start, u64::max);
+    start..all.iter().map(opened_ms).filter(|ms| *ms >= closed_ms(incident)).fold(span(incident).end, u64::min)
 }

@@ -71,7 +71,7 @@ mod watches;
 use std::sync::{Arc, LazyLock};
 
 use futures::FutureExt as _;
-use futures::future::join4;
+use futures::future::join3;
 use kindred_core::env::Env;
 use kindred_core::limits::ACCOUNT_RECOVERY_WAIT_MS_DEFAULT;
 pub use kindred_wire::calls::REQUEST_BYTES_MAX;
@@ -217,9 +217,8 @@ pub fn frontend(
         .with_methods(server!(handoff_server, HandoffService::new(shared)))
         .with_methods(server!(keys_server, KeysService::new(&shared.router, &shared.signer)));
     let history = shared.monitor.history.clone();
-    let gateways = shared.monitor.gateways.clone().run();
-    let tasks =
-        join4(RolloutController::new(shared).run(), Detector::new(shared).run(), history.clone().run(), gateways);
+
+    let tasks = join3(RolloutController::new(shared).run(), Detector::new(shared).run(), history.clone().run());
     let webhooks = Arc::new(WebhookSender::new(shared));
     let services = services.public(limits.call_timeout);
     let low_priority = shared.admission.low_priority.clone();

@@ -16,6 +16,7 @@ pub const PAIRING_STEPS: &str = "kindred_frontend_pairing_steps_total";
 pub const PAIRING_FAILURES: &str = "kindred_frontend_pairing_failures_total";
 pub const PAIRING_UNFINISHED: &str = "kindred_frontend_pairing_unfinished_total";
 pub const ANOMALIES: &str = "kindred_frontend_anomalies";
+pub const FACTS: &str = "kindred_frontend_facts";
 pub const FAULTS: &str = "kindred_frontend_faults";
 pub const SUCCESS_RATIO: &str = "kindred_frontend_success_ratio";
 pub const GATEWAYS: &str = "kindred_frontend_gateways";
@@ -72,26 +73,32 @@ pub const ALL: &[(&str, &str, &str, &str)] = &[
         PAIRING_UNFINISHED,
         "counter",
         "stage: approve, history; reason; region; platform; cohort",
-        "Scanned tickets that were never approved, and links whose handoff did not begin",
+        "Scans that got no answer in time, and links whose handoff did not begin",
     ),
     (
         SUCCESS_RATIO,
         "gauge",
-        "journey: linking, signing_in, staying_connected",
+        "journey: linking, loading_history, signing_in, staying_connected",
         "Share of the last 5 minutes' users who succeeded in time, or NaN; two nodes report it, so take the maximum",
     ),
     (
         FAULTS,
         "gauge",
         "severity: notice, warning, critical, outage",
-        "Open faults; two nodes report it, so take the maximum",
+        "Active faults; two nodes report it, so take the maximum",
+    ),
+    (
+        FACTS,
+        "gauge",
+        "kind: as in the list of facts; critical: true, false",
+        "Active faults whose cause a process knows; two nodes report it, so take the maximum",
     ),
     (
         ANOMALIES,
         "gauge",
         "outcome: link_failed, scan_unfinished, denied, handoff_not_begun, handoff_stalled, handoff_failed, \
-         handoff_skipped, signed_out, renewal_refused, renewal_stopped, other",
-        "Open critical faults with this outcome, and stopped renewals; two nodes report it, so take the maximum",
+         handoff_skipped, signed_out, renewal_refused, other",
+        "Active critical faults that are inferred from this outcome; two nodes report it, so take the maximum",
     ),
     (GATEWAYS, "gauge", "state: live, missing, differing", "Public gateways; two nodes report it, so take the maximum"),
     (CLOCK_SPREAD, "gauge", "", "Largest offset between two nodes' clocks; two nodes report it, so take the maximum"),

@@ -1,8 +1,9 @@
-//! Pairing health and the statistics on it: whether users get what they came for, and if not, which users and why.
+//! Whether users get what they came for, and if not, which users and why: from known facts, and else from statistics.
 //!
 //! ```text
-//!   recorder ─► snapshot ─► analysis ─┬─► anomalies ─► faults ─► summary       guardrail
-//!      ▼           ▲                  └─► diagnosis
+//!   facts ───────────────────────────────────────────┐
+//!   recorder ─► snapshot ─► analysis ─► anomalies ─► faults ─► summary, diagnosis       guardrail
+//!      ▼           ▲
 //!   history ── baseline
 //! ```
 //!
@@ -12,11 +13,13 @@
 pub mod analysis;
 pub mod anomalies;
 pub mod diagnosis;
+pub mod facts;
 pub mod faults;
+pub mod funnel;
 pub mod guardrail;
 pub mod history;
 pub mod latency;
-mod legacy;
+pub mod legacy;
 pub mod limits;
 pub mod merge;
 pub mod outcome;

@@ -11,15 +11,6 @@ pub const WINDOW_SECONDS_DEFAULT: u32 = 300;
 /// The windows from which the present is judged, shortest first.
 pub const RECENT_WINDOWS: [u32; 4] = [SHORT_INTERVAL_SECONDS, 60, WINDOW_SECONDS_DEFAULT, 900];
 
-/// Segments that one node counts by name at a time. The rest are counted as `other`.
-pub const SEGMENTS_TRACKED_MAX: usize = 256;
-/// Combinations of a segment, a home region and an approver's app that one node counts by name at a time.
-pub const APPROVER_SEGMENTS_TRACKED_MAX: usize = 768;
-/// Named segments in a snapshot, which spans many intervals and nodes.
-pub const SNAPSHOT_SEGMENTS_MAX: usize = 512;
-pub const SNAPSHOT_APPROVER_SEGMENTS_MAX: usize = 1_536;
-/// Combinations of a reason and an app that are counted by name for each kind of session event.
-pub const SESSION_COUNTS_MAX: usize = 128;
 /// Anomalies, and operator actions, in a snapshot. Later ones are dropped.
 pub const SNAPSHOT_EVENTS_MAX: usize = 1_024;
 /// Accounts that are tracked for each count, and as many addresses.
@@ -42,13 +33,24 @@ pub const SYMPTOMS_MAX: usize = 6;
 /// Length of a platform, an app version or the value of another label.
 pub const LABEL_BYTES_MAX: usize = 64;
 
+/// Time for which a fact must last to become a fault. It outlasts an election.
+pub const FACT_HOLD_MS: u64 = 5_000;
+/// Time for which a fault is recovering after its fact has cleared.
+pub const FACT_RECOVERING_MS: u64 = 30_000;
+/// One process's log of facts. Beyond that, its oldest entries are dropped.
+pub const FACT_LOG_BYTES_MAX: usize = 12 << 10;
+/// All logs of facts on one node. Beyond that, those of the gateways that have been silent longest are dropped.
+pub const FACT_TABLE_BYTES_MAX: usize = 1 << 20;
+/// Successes in 15 minutes with which a journey counts as working.
+pub const SUCCESSES_MIN: u64 = 10;
+
 /// Time after a scan within which the owner's answer counts as a success.
 pub const ANSWER_DEADLINE_MS: u64 = 45_000;
 /// Time within which a history handoff must complete to count as a success.
 pub const HISTORY_DEADLINE_MS: u64 = 600_000;
 /// Time within which linking a device with the same platform and name counts as a repeated link.
 pub const RELINK_MS: u64 = 86_400_000;
-/// Time for which a fault must stay undetected before it ends. A small fault takes up to 15 minutes.
+/// Time for which an inferred fault must stay undetected before it ends, unless users succeed again.
 pub const FAULT_QUIET_MS: u64 = 120_000;
 
 /// Time without progress after which a retryable error counts as a failure. It outlasts an election.
@@ -68,7 +70,7 @@ pub const HISTORY_KEPT_SECONDS: u32 = 8 * 86_400;
 pub const HISTORY_DETAILED_SECONDS: u32 = 7_200;
 /// Resolution of older health history. Its charts keep their minutes.
 pub const HISTORY_INTERVAL_SECONDS: u32 = 900;
-/// Largest record of health history. The quietest segments are counted as `other` until it fits.
+/// Largest record of health history. The quietest app versions are counted as `other` until it fits.
 pub const RECORD_BYTES_MAX: usize = 32 << 10;
 /// Other nodes that keep a copy of a node's health history.
 pub const HISTORY_COPIES: usize = 2;
@@ -79,4 +81,4 @@ const RECORDS_MAX: u32 = HISTORY_KEPT_SECONDS / HISTORY_INTERVAL_SECONDS
     + (HISTORY_DETAILED_SECONDS + HISTORY_INTERVAL_SECONDS) / LONG_INTERVAL_SECONDS;
 const _: () = assert!((1 + HISTORY_COPIES) * RECORDS_MAX as usize * RECORD_BYTES_MAX <= HISTORY_BYTES_MAX);
 
-const _: () = assert!(SEGMENTS_TRACKED_MAX <= SNAPSHOT_SEGMENTS_MAX && RETRY_GRACE_MS < REPEAT_MS);
+const _: () = assert!(RETRY_GRACE_MS < REPEAT_MS);

@@ -2,12 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::snapshot::{ReasonCount, Segment, Stage};
-
-/// The reason of a denied ticket, in [`Segment::declined`].
-pub const DENIED: &str = "TICKET_DENIED";
-/// The reason of a skipped handoff, in [`Segment::declined`].
-pub const SKIPPED: &str = "SKIPPED";
+use crate::funnel::{ReasonCount, Segment};
+use crate::snapshot::Stage;
+use crate::steps::Step;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -22,7 +19,9 @@ pub enum Outcome {
     HandoffSkipped,
     SignedOut,
     RenewalRefused,
+    /// Only stored history has it.
     RenewalStopped,
+
     /// The anomaly's step and reason describe it.
     Other,
 }
@@ -38,7 +37,7 @@ impl Outcome {
         Self::HandoffFailed,
         Self::HandoffSkipped,
     ];
-    pub const OF_SESSIONS: [Self; 3] = [Self::SignedOut, Self::RenewalRefused, Self::RenewalStopped];
+    pub const OF_SESSIONS: [Self; 2] = [Self::SignedOut, Self::RenewalRefused];
 
     /// The name in JSON and in metric labels.
     pub fn name(self) -> &'static str {
@@ -94,11 +93,8 @@ impl Outcome {
         };
         list.iter().filter(move |ReasonCount { stage, reason, .. }| match self {
             Self::LinkFailed | Self::ScanUnfinished => *stage != Stage::History,
-            Self::Denied => reason == DENIED,
-            Self::HandoffSkipped => reason == SKIPPED,
-            Self::HandoffStalled => *stage == Stage::History && !reason.ends_with("FAILED"),
-            Self::HandoffFailed => *stage == Stage::History && reason.ends_with("FAILED"),
-            _ => *stage == Stage::History,
+            Self::HandoffNotBegun => *stage == Stage::History,
+            _ => Step::of_stage(*stage).outcome(reason) == self,
         })
     }
 

@@ -8,13 +8,12 @@ use kindred_wire::pb::status::v1 as pb;
 
 use crate::diagnosis::{Advice, Cause, Diagnosis, Evidence, Report, SafeStep};
 use crate::faults::{Difference, Fault, FaultState, Severity};
+use crate::funnel::{Funnel, Interval, ReasonCount, Segment};
 use crate::outcome::Outcome;
-use crate::snapshot::{
-    Anomaly, Baseline, Cohort, IncidentNotice, Interval, Marker, OperatorAction, ReasonCount, Segment, SessionCount,
-    SessionEvent, Snapshot, Stage,
-};
+use crate::snapshot::{Anomaly, Baseline, Cohort, IncidentNotice, Marker, OperatorAction, Snapshot, Stage};
 use crate::sources::Sources;
-use crate::steps::{Labels, Loss, Step, StepCount, StepInterval, StepTotal, UserGroup, Users};
+use crate::steps::{Journey, Labels, Loss, Step, StepCount, StepInterval, StepTotal, UserGroup, Users};
+use crate::summary::{JourneyState, JourneyStatus};
 
 fn convert_all<A: Into<B>, B>(items: Vec<A>) -> Vec<B> {
     items.into_iter().map(Into::into).collect()
@@ -46,7 +45,7 @@ macro_rules! enums {
 enums! {
     Stage, Unknown => Unspecified, [Open, Scan, Approve, Link, History, Session];
     Cohort, None => Unspecified, [Candidate, Control];
-    SessionEvent, Renewed => Unspecified, [RenewalRefused, SignedOut];
+    JourneyState, Unknown => Unspecified, [Operational, Recovering, Degraded, Outage];
     Outcome, LinkFailed => LinkFailed, [
         ScanUnfinished, Denied, HandoffNotBegun, HandoffStalled, HandoffFailed, HandoffSkipped, SignedOut,
         RenewalRefused, RenewalStopped, Other
@@ -90,11 +89,6 @@ structs! {
         stage: encode_enum::<_, pb::Stage>, decode_enum::<_, pb::Stage>;
         sources: encode_sources, Sources;
     }
-    SessionCount as SessionCount {
-        reason, platform, app_version, count;
-        event: encode_enum::<_, pb::SessionEvent>, decode_enum::<_, pb::SessionEvent>;
-        sources: encode_sources, Sources;
-    }
     Anomaly as Anomaly {
         dimension, value, platform, reason, count, total, expected, window_seconds, first_seen_ms, last_seen_ms;
         outcome: encode_enum::<_, pb::Outcome>, decode_enum::<_, pb::Outcome>;
@@ -105,8 +99,9 @@ structs! {
     Marker as Marker { wall_ms, subject, change; }
     Difference as Difference { dimension, value, affected_percent, others_percent; }
     Fault as Fault {
-        id, started_ms, detected_ms, last_seen_ms, last_loss_ms, ended_ms, cause, next_step, users, tickets,
-        window_seconds;
+        id, started_ms, detected_ms, last_seen_ms, last_loss_ms, ended_ms, cause, next_step, users, tickets, window_seconds,
+        fact, subject, regions;
+        journeys: encode_journeys, decode_journeys;
         state: encode_enum::<_, pb::FaultState>, decode_enum::<_, pb::FaultState>;
         severity: encode_enum::<_, pb::Severity>, decode_enum::<_, pb::Severity>;
         symptoms: convert_all, convert_all;
@@ -114,12 +109,12 @@ structs! {
         user_hashes: encode_users, Users;
     }
     Loss as Loss {
-        reason, count, other_users, tickets, first_ms, last_ms;
+        reason, count, other_users, tickets, first_ms, last_ms, declined;
         user_hashes: encode_users, Users;
         sources: encode_sources, Sources;
     }
     StepCount as StepCount {
-        succeeded, durations;
+        succeeded, durations, last_success_ms;
         step: encode_enum::<_, pb::Step>, decode_enum::<_, pb::Step>;
         losses: convert_all, convert_all;
         reports: convert_all, convert_all;
@@ -146,31 +141,6 @@ structs! {
         unfinished: convert_all, convert_all;
         latency: encode_latency, decode_latency;
     }
-    Baseline as Baseline {
-        seconds;
-        segments: convert_all, convert_all;
-        sessions: convert_all, convert_all;
-        expected_renewals: convert_all, convert_all;
-        groups: convert_all, convert_all;
-        label_totals: convert_all, convert_all;
-    }
-    Snapshot as Snapshot {
-        taken_at_ms, window_seconds, nodes_reporting, nodes_missing, sign_outs, unavailable_regions, counts_steps;
-        groups: convert_all, convert_all;
-        label_totals: convert_all, convert_all;
-        faults: convert_all, convert_all;
-        markers: convert_all, convert_all;
-        step_series: convert_all, convert_all;
-        segments: convert_all, convert_all;
-        approver_segments: convert_all, convert_all;
-        series: convert_all, convert_all;
-        incidents: convert_all, convert_all;
-        sessions: convert_all, convert_all;
-        anomalies: convert_all, convert_all;
-        operator_actions: convert_all, convert_all;
-        link_sources: encode_sources, Sources;
-        baseline: encode_baseline, decode_baseline;
-    }
     Report as DiagnoseRequest {
         error, region, platform, app_version, clock_offset_ms, policy_version, scope, home_region, approver_platform,
         approver_app_version;
@@ -184,6 +154,99 @@ structs! {
         evidence: convert_all, convert_all;
         incidents: convert_all, convert_all;
     }
+}
+
+impl From<Baseline> for pb::Baseline {
+    fn from(Baseline { seconds, groups, label_totals }: Baseline) -> Self {
+        Self { seconds, groups: convert_all(groups), label_totals: convert_all(label_totals), ..Self::default() }
+    }
+}
+
+impl From<pb::Baseline> for Baseline {
+    fn from(pb::Baseline { seconds, groups, label_totals, .. }: pb::Baseline) -> Self {
+        Self { seconds, groups: convert_all(groups), label_totals: convert_all(label_totals) }
+    }
+}
+
+impl From<JourneyStatus> for pb::JourneyStatus {
+    fn from(JourneyStatus { journey, state }: JourneyStatus) -> Self {
+        Self { journey: journey.name().to_owned(), state: encode_enum::<_, pb::JourneyState>(state) }
+    }
+}
+
+/// Omits the journeys that this release does not know.
+pub fn decode_statuses(statuses: &[pb::JourneyStatus]) -> Vec<JourneyStatus> {
+    let decode = |it: &pb::JourneyStatus| {
+        Some(JourneyStatus { journey: Journey::from_name(&it.journey)?, state: it.state().into() })
+    };
+    statuses.iter().filter_map(decode).collect()
+}
+
+impl From<Snapshot> for pb::Snapshot {
+    fn from(it: Snapshot) -> Self {
+        Self {
+            taken_at_ms: it.taken_at_ms,
+            window_seconds: it.window_seconds,
+            nodes_reporting: it.nodes_reporting,
+            nodes_missing: it.nodes_missing,
+            groups: convert_all(it.groups),
+            label_totals: convert_all(it.label_totals),
+            step_series: convert_all(it.step_series),
+            link_sources: it.link_sources.0,
+            baseline: (it.baseline != Baseline::default()).then(|| it.baseline.into()),
+            faults: convert_all(it.faults),
+            anomalies: convert_all(it.anomalies),
+            journeys: convert_all(it.journeys),
+            markers: convert_all(it.markers),
+            incidents: convert_all(it.incidents),
+            operator_actions: convert_all(it.operator_actions),
+            segments: convert_all(it.funnel.segments),
+            approver_segments: convert_all(it.funnel.approver_segments),
+            sign_outs: it.funnel.sign_outs,
+            series: convert_all(it.funnel.series),
+            unavailable_regions: it.funnel.unavailable_regions,
+            counts_steps: true,
+            sessions: Vec::new(),
+        }
+    }
+}
+
+impl From<pb::Snapshot> for Snapshot {
+    fn from(it: pb::Snapshot) -> Self {
+        Self {
+            taken_at_ms: it.taken_at_ms,
+            window_seconds: it.window_seconds,
+            nodes_reporting: it.nodes_reporting,
+            nodes_missing: it.nodes_missing,
+            groups: convert_all(it.groups),
+            label_totals: convert_all(it.label_totals),
+            step_series: convert_all(it.step_series),
+            link_sources: Sources(it.link_sources),
+            baseline: it.baseline.unwrap_or_default().into(),
+            faults: convert_all(it.faults),
+            anomalies: convert_all(it.anomalies),
+            journeys: decode_statuses(&it.journeys),
+            markers: convert_all(it.markers),
+            incidents: convert_all(it.incidents),
+            operator_actions: convert_all(it.operator_actions),
+            funnel: Funnel {
+                segments: convert_all(it.segments),
+                approver_segments: convert_all(it.approver_segments),
+                sign_outs: it.sign_outs,
+                series: convert_all(it.series),
+                unavailable_regions: it.unavailable_regions,
+                counts_steps: it.counts_steps,
+            },
+        }
+    }
+}
+
+fn encode_journeys(journeys: Vec<Journey>) -> Vec<String> {
+    journeys.into_iter().map(|journey| journey.name().to_owned()).collect()
+}
+
+fn decode_journeys(names: Vec<String>) -> Vec<Journey> {
+    names.iter().filter_map(|name| Journey::from_name(name)).collect()
 }
 
 fn encode_enum<T, P: From<T> + Into<i32>>(value: T) -> i32 {
@@ -212,14 +275,6 @@ fn encode_steps(steps: Vec<SafeStep>) -> Vec<i32> {
 
 fn decode_steps(steps: Vec<i32>) -> Vec<SafeStep> {
     steps.into_iter().filter_map(|step| pb::SafeStep::try_from(step).ok()).map(Into::into).collect()
-}
-
-fn encode_baseline(baseline: Baseline) -> Option<pb::Baseline> {
-    (baseline != Baseline::default()).then(|| baseline.into())
-}
-
-fn decode_baseline(baseline: Option<pb::Baseline>) -> Baseline {
-    baseline.unwrap_or_default().into()
 }
 
 fn encode_latency(latency: BTreeMap<Stage, Vec<u64>>) -> Vec<pb::StageLatency> {

@@ -13,8 +13,17 @@ const DOMINANT_MIN: u64 = 3;
 /// Lower bounds on the events of the busiest sources, by their hashes. This is a Misra-Gries summary of the
 /// [`account`] hashes and another of the [`address`] hashes, so that invented accounts cannot hide their address.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(transparent)]
+#[serde(try_from = "BTreeMap<String, u64>")]
 pub struct Sources(pub BTreeMap<u32, u64>);
+
+/// In a flattened struct, serde does not read the keys of a JSON object as numbers by itself.
+impl TryFrom<BTreeMap<String, u64>> for Sources {
+    type Error = std::num::ParseIntError;
+
+    fn try_from(counts: BTreeMap<String, u64>) -> Result<Self, Self::Error> {
+        counts.into_iter().map(|(hash, count)| Ok((hash.parse()?, count))).collect::<Result<_, _>>().map(Self)
+    }
+}
 
 pub fn account(hash: u64) -> u32 {
     hash as u32 & !1

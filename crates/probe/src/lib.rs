@@ -3,6 +3,7 @@
 //! [`journey`] has the user's steps. It uses the ordinary Rust client, with [`transport`] in the place of a browser.
 
 mod cors;
+mod facts;
 mod flags;
 mod http_client;
 mod journey;
@@ -22,14 +23,17 @@ use kindred_client::{Client, Device, request_id};
 use kindred_connect::RpcContext as _;
 use kindred_core::cluster::version::Build;
 use kindred_core::id::AccountId;
+use kindred_health::facts::Fact;
 use kindred_node::readiness::Answer;
 use kindred_process::output::Exit;
 use kindred_process::signals::{self, Hangup};
 use kindred_process::{task_panicked, watch_parent};
 use kindred_telemetry::{metrics_port, server};
+use kindred_wire::caller::Role;
 use kindred_wire::net::{Net as _, Tcp};
 use kindred_wire::reason::Reason;
 use kindred_wire::tasks::CriticalTasks;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 pub use self::flags::Args;
@@ -58,10 +62,16 @@ async fn probe(args: Args, build: Build) -> anyhow::Result<()> {
         let ready = || Answer { why: Vec::new(), degraded: Vec::new() };
         tasks.spawn("operations listener", metrics_port::serve(listener, ready, render, config.env.clone()));
     }
-    tokio::select! {
-        task = tasks.panicked() => Err(task_panicked(task)),
-        result = run_continuously(&args, &config, interval) => result,
+    let fact = watch::Sender::new(None);
+    if !args.address.is_empty() {
+        let nodes = Client::connect(args.tls.net(Role::Gateway)?, &args.address)
+            .map_err(|error| Exit::usage(format!("--address: {error}")))?;
+        tasks.spawn("fact reporter", facts::report(nodes, config.env.clone(), fact.subscribe()));
     }
+    tokio::select! {
+    task = tasks.panicked() => Err(task_panicked(task)),
+            result = run_continuously(&args, &config, interval, &fact) => result,
+        }
 }
 
 pub fn check(args: &Args) -> anyhow::Result<()> {
@@ -90,14 +100,24 @@ async fn run_once(args: &Args, config: &Config) -> anyhow::Result<()> {
     report.failure.map_or(Ok(()), |failure| Err(Exit::failed(format!("the probe failed at {}", failure.step.name()))))
 }
 
-async fn run_continuously(args: &Args, config: &Config, interval: Duration) -> anyhow::Result<()> {
+async fn run_continuously(
+    args: &Args,
+    config: &Config,
+    interval: Duration,
+    fact: &watch::Sender<Option<Fact>>,
+) -> anyhow::Result<()> {
     let mut failures = 0_u32;
+    let mut failing_since = Instant::now();
     loop {
         let started = Instant::now();
         let mut round = Round::new(config);
         if let Some(report) = signals::unless_interrupted(round.run()).await {
             failures = if report.ok { 0 } else { failures.saturating_add(1) };
             metrics::record(&report, failures);
+            let origin = config.url.origin().ascii_serialization();
+            failing_since = if failures == 1 { started } else { failing_since };
+            let confirmed = report.failure.as_ref().filter(|_| failures > 1);
+            fact.send_replace(confirmed.map(|failure| facts::fact(&origin, failure, failing_since.elapsed())));
             args.output.print(&report, report.line())?;
         }
         round.clean_up().await;

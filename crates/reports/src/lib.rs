@@ -5,7 +5,7 @@
 pub mod backup;
 pub mod health;
 pub mod idle;
-mod legacy;
+
 pub mod records;
 pub mod timeline;
 pub mod topology;

@@ -1,4 +1,5 @@
-//! Keeps a node's health history in files beside its store, one for each record. It is not in the store, because it
+//! Keeps a node's health history in files beside its store, one for each record and one for the facts.
+//! It is not in the store, because it
 //! must be written without a quorum, and its format must not depend on the cluster version.
 
 use std::collections::BTreeSet;
@@ -12,9 +13,12 @@ use kindred_health::history::{History, RecordId};
 use kindred_health::limits::RECORD_BYTES_MAX;
 use kindred_node::HealthHistory;
 use kindred_process::files;
+use kindred_wire::pb::status::v1::FactLogs;
 use parking_lot::Mutex;
+use prost::Message as _;
 
 const DIRECTORY: &str = "health";
+const FACTS_FILE: &str = "facts";
 const SAVE_INTERVAL: Duration = Duration::from_secs(2);
 
 pub struct HealthFiles {
@@ -32,7 +36,8 @@ impl HealthFiles {
         let directory = data_dir.join(DIRECTORY);
         let mut names = BTreeSet::new();
         let mut history = History::default();
-        for entry in fs::read_dir(&directory).into_iter().flatten().flatten() {
+        for entry in fs::read_dir(&directory).into_iter().flatten().flatten().filter(|it| it.file_name() != FACTS_FILE)
+        {
             let is_small = entry.metadata().is_ok_and(|file| file.is_file() && file.len() <= RECORD_BYTES_MAX as u64);
             if !is_small || !fs::read(entry.path()).is_ok_and(|bytes| history.insert(&bytes)) {
                 tracing::warn!(file = %entry.path().display(), "ignoring a damaged record of the health history");
@@ -40,6 +45,11 @@ impl HealthFiles {
             names.extend(entry.file_name().into_string().ok().filter(|_| is_small));
         }
         (Self { directory, names, revision: None, has_failed: false }, history)
+    }
+
+    /// A damaged file counts as empty. The other nodes have copies of its logs.
+    pub fn load_facts(&self) -> FactLogs {
+        FactLogs::decode(&*fs::read(self.directory.join(FACTS_FILE)).unwrap_or_default()).unwrap_or_default()
     }
 
     /// Writes the changes whenever there are any, until dropped.
@@ -53,8 +63,12 @@ impl HealthFiles {
     }
 
     pub fn save(&mut self, history: &HealthHistory) {
-        let Some(history) = history.changed_since(self.revision) else { return };
-        let result = self.write(&history);
+        let facts = history.facts().encode_to_vec();
+        let result =
+            history.changed_since(self.revision).map_or(Ok(()), |history| self.write(&history)).and_then(|()| {
+                fs::create_dir_all(&self.directory)?;
+                files::replace(&self.directory.join(FACTS_FILE), &facts, files::PUBLIC)
+            });
         if let (Err(error), false) = (&result, self.has_failed) {
             tracing::warn!(directory = %self.directory.display(), %error, "cannot save the health history; will retry");
         }
@@ -88,13 +102,23 @@ fn file_name(RecordId { node, start_ms, end_ms }: &RecordId) -> String {
 
 #[cfg(test)]
 mod tests {
+    use kindred_health::history::{combine, step_seconds};
+    use kindred_health::recorder::Recorder;
     use kindred_health::snapshot::Snapshot;
+    use kindred_health::steps::{Step, StepResult};
 
     use super::*;
 
     fn minute(number: u64) -> Snapshot {
-        let sign_outs = [("SELF_LOGOUT".to_owned(), 1)].into();
-        Snapshot { taken_at_ms: number * 60_000, window_seconds: 60, sign_outs, ..Default::default() }
+        let mut recorder = Recorder::default();
+        recorder.record(
+            (number - 1) * 60_000,
+            &Default::default(),
+            Step::Link,
+            StepResult::Succeeded(None),
+            &Default::default(),
+        );
+        recorder.windows().minute(number - 1)
     }
 
     #[test]
@@ -102,14 +126,19 @@ mod tests {
         let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/0.3.0");
         let reported = fs::read_to_string(fixtures.join("expected/health.jsonl")).unwrap();
         let reported: Snapshot = serde_json::from_str(&reported).unwrap();
-        assert!(!reported.segments.is_empty() && !reported.operator_actions.is_empty());
+        assert!(!reported.funnel.segments.is_empty() && !reported.operator_actions.is_empty());
         let period = reported.taken_at_ms - 1_000 * u64::from(reported.window_seconds)..reported.taken_at_ms;
         let parts = reported.nodes_reporting.iter().flat_map(|node| {
             let (files, history) = HealthFiles::load(&fixtures.join("cluster").join(node).join("data"));
             assert_eq!(history.records().keys().map(file_name).collect::<BTreeSet<_>>(), files.names);
             history.by_node(period.clone())
         });
-        assert_eq!(kindred_health::history::combine(parts, &period), reported);
+        let found = combine(parts, &period).with_funnel(step_seconds(&period));
+        assert_eq!(
+            (&found.funnel.segments, &found.funnel.sign_outs),
+            (&reported.funnel.segments, &reported.funnel.sign_outs)
+        );
+        assert_eq!((found.funnel.series, found.operator_actions), (reported.funnel.series, reported.operator_actions));
     }
 
     #[test]
@@ -125,7 +154,7 @@ mod tests {
 
         fs::write(dir.path().join(DIRECTORY).join("900-900-61"), "cut off").unwrap();
         let (mut files, loaded) = HealthFiles::load(dir.path());
-        assert_eq!(loaded.by_node(0..3_600_000)[0].sign_outs["SELF_LOGOUT"], 15);
+        assert_eq!(loaded.by_node(0..3_600_000)[0].succeeded(Step::Link), 15);
         files.write(&loaded).unwrap();
         assert_eq!(list(), 1);
     }
@@ -134,7 +163,7 @@ mod tests {
     fn a_failed_write_keeps_the_old_files_and_the_next_save_catches_up() {
         let dir = tempfile::tempdir().unwrap();
         let (mut files, mut history) = HealthFiles::load(dir.path());
-        let stored = || HealthFiles::load(dir.path()).1.by_node(0..3_600_000)[0].sign_outs["SELF_LOGOUT"];
+        let stored = || HealthFiles::load(dir.path()).1.by_node(0..3_600_000)[0].succeeded(Step::Link);
         history.save("a", &minute(1));
         files.write(&history).unwrap();
 

@@ -142,7 +142,7 @@ async fn serve(
     };
     let health_files = Arc::new(parking_lot::Mutex::new(health_files));
     let health = node.health_history().clone();
-    health.restore(&stored_health);
+    health.restore(&stored_health, health_files.lock().load_facts());
     drop(stored_health);
     tracing::info!(
         name = %config.node.name, region = %config.node.region, gateway = %node.gateway_address(),
@@ -175,6 +175,11 @@ async fn serve(
     }
     node.shutdown(SHUTDOWN_TIMEOUT).await;
     saving_health.abort();
+    match &ending {
+        Ok(Ending::Interrupted) => health.set_stop_cause("it was stopped"),
+        Ok(Ending::Damaged(cause)) => health.set_stop_cause(&format!("its data was damaged ({cause})")),
+        Err(_) => {}
+    }
     health_files.lock().save(&health);
     ending
 }

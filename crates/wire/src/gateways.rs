@@ -1,9 +1,9 @@
 //! What gateways and nodes agree on about gateways' reports.
 
 /// Time between a gateway's reports.
-pub const REPORT_INTERVAL_MS: u64 = 5_000;
+pub const REPORT_INTERVAL_MS: u64 = 3_000;
 /// Time without a report after which a gateway is missing.
-pub const MISSING_AFTER_MS: u64 = 30_000;
+pub const MISSING_AFTER_MS: u64 = 10_000;
 /// Time without a report after which a gateway is forgotten.
 pub const FORGOTTEN_AFTER_MS: u64 = 3_600_000;
 /// Gateway processes that the nodes remember. Beyond that, the one that has been silent longest is forgotten.

@@ -36,6 +36,18 @@ impl Client {
         self.call(pb::ListGatewaysRequest {}, async |c, r| GatewaysClient::new(c).list_gateways(r).await).await
     }
 
+    /// Shows users a message until the open faults have ended. It needs no quorum. Operators only.
+    pub async fn post_notice(&self, message: &str) -> Result<(), Error> {
+        let message = pb::PostNoticeRequest { message: message.to_owned() };
+        self.call(message, async |c, r| InspectionClient::new(c).post_notice(r).await).await.map(drop)
+    }
+
+    /// Tells the nodes what this process knows to be wrong.
+    pub async fn report_facts(&self, log: pb::FactLog) -> Result<(), Error> {
+        let message = pb::ReportGatewayRequest { facts: Some(log), ..Default::default() };
+        self.call(message, async |c, r| GatewaysClient::new(c).report_gateway(r).await).await.map(drop)
+    }
+
     /// Returns the state of the service in plain language.
     pub async fn health_summary(&self) -> Result<pb::GetSummaryReply, Error> {
         self.call(pb::GetSummaryRequest {}, async |c, r| StatusClient::new(c).get_summary(r).await).await

@@ -51,7 +51,11 @@ pub(super) async fn page(State(nodes): State<Arc<Nodes>>, uri: Uri) -> Page {
 
 /// Announces an open incident on another page.
 pub(super) fn notice(id: u64, region: &str, message: &str) -> Notice {
-    let title = format!("Incident {id} is open in {}", or(region, "the whole cluster"));
+    let title = if id == 0 {
+        "Users see a notice".to_owned()
+    } else {
+        format!("Incident {id} is open in {}", or(region, "the whole cluster"))
+    };
     Notice::new(Tone::Warning, &title, message).link("See incidents", "/incidents")
 }
 

@@ -17,7 +17,7 @@ use kindred_reports::topology::{self, Tolerance, has_leader};
 use kindred_wire::pb::admin::v1::{
     GetClusterStatusReply, GetLinkingReply, GetTopologyReply, NodeStanding, NodeState, RolloutState, ShardStanding,
 };
-use kindred_wire::pb::status::v1::{Condition, GetSummaryReply};
+use kindred_wire::pb::status::v1::{Condition, GetSummaryReply, JourneyState};
 
 use super::health::answer;
 use super::{incidents, rollouts};
@@ -42,6 +42,9 @@ pub(super) async fn page(State(nodes): State<Arc<Nodes>>, uri: Uri) -> Page {
         Some(topology) => cluster_figures(topology),
         None => ["Nodes reachable", "Shards with a leader"].map(Figure::unknown),
     };
+    if let Some(topology) = status.as_ref().ok().and_then(|status| status.topology.as_ref()) {
+        last_spare(topology).into_iter().for_each(|notice| page.push(notice));
+    }
     let success = health.as_ref().map_or_else(|_| Figure::unknown(Journey::Linking.title()), success_figure);
     let policy = linking.as_ref().map_or_else(|_| Figure::unknown("Linking policy"), policy_figure);
     page.push(Figures { figures: vec![success, reachable, led, policy] });
@@ -70,7 +73,7 @@ pub(super) async fn page(State(nodes): State<Arc<Nodes>>, uri: Uri) -> Page {
 
 fn push_faults(page: &mut Page, snapshot: &Snapshot) {
     let answer = Answer::new(snapshot, Scope::Present);
-    if answer.fault.is_some() || answer.anomaly.is_some() {
+    if answer.fault.is_some() {
         page.push(answer::lead(&answer));
     }
     for fault in answer.other_faults.iter().filter(|fault| fault.is_open()) {
@@ -80,18 +83,30 @@ fn push_faults(page: &mut Page, snapshot: &Snapshot) {
 }
 
 fn condition(summary: GetSummaryReply) -> Notice {
+    let worst = summary.journeys.iter().map(|it| it.state()).max();
     let (tone, title) = match summary.condition() {
+        Condition::Degraded if worst == Some(JourneyState::Recovering) => (Tone::Warning, "Recovering"),
         Condition::Operational => (Tone::Good, "Operational"),
         Condition::Degraded => (Tone::Warning, "Degraded"),
         Condition::Outage => (Tone::Bad, "Outage"),
-        Condition::Unspecified => (Tone::Neutral, "Little traffic"),
+        Condition::Unspecified => (Tone::Neutral, "Not enough users to tell"),
     };
     Notice::new(tone, title, &summary.message).link("See pairing health", "/health")
 }
 
+fn last_spare(topology: &GetTopologyReply) -> Option<Notice> {
+    let is_at_risk = |shard: &&ShardStanding| {
+        has_leader(shard) && !has_all_voters(shard) && Tolerance::of(shard, topology).nodes == 0
+    };
+    let shards: Vec<_> = topology.shards.iter().filter(is_at_risk).map(|shard| shard.shard).collect();
+    let text =
+        format!("Stop no other node until all voters are back. This concerns {}.", topology::named("shard", &shards));
+    (!shards.is_empty()).then(|| Notice::new(Tone::Warning, "One more failure stops a shard", &text))
+}
+
 fn success_figure(snapshot: &Snapshot) -> Figure {
     let [linking, ..] = journeys(snapshot);
-    answer::figure(snapshot, &linking)
+    answer::figure(snapshot, &linking, &format!(" in the last {} min", snapshot.window_seconds / 60))
 }
 
 fn policy_figure(linking: &GetLinkingReply) -> Figure {

@@ -6,7 +6,7 @@ use kindred_reports::health::answer::{Answer, Scope};
 use kindred_reports::health::breakdown::{breakdown, leading_dimension};
 use kindred_reports::health::timeline::period;
 use kindred_reports::health::{dimension, percent};
-use kindred_wire::pb::admin::v1::{GetLinkingReply, Rollout};
+use kindred_wire::pb::admin::v1::{GetLinkingReply, Incident, LinkingEvent, Rollout};
 
 use super::health::{answer, tables};
 use super::{STYLE, rollouts, timeline};
@@ -16,11 +16,13 @@ use crate::view::page::{Page, Section};
 use crate::view::table::Cell;
 
 /// Returns an HTML page about the period of `history`. It loads nothing and names no account.
-pub fn incident_report(incident: Option<u64>, history: &Snapshot, linking: &GetLinkingReply) -> String {
+pub fn incident_report(incident: Option<&Incident>, history: &Snapshot, linking: &GetLinkingReply) -> String {
     let period = period(history);
-    let title = incident.map_or_else(|| "Incident report".to_owned(), |id| format!("Report on incident {id}"));
+    let title = incident.map_or_else(|| "Incident report".to_owned(), |it| format!("Report on incident {}", it.id));
     let mut page = Page::standalone(&title, STYLE);
-    let answer = Answer::new(history, Scope::History);
+    let time = |event: &Option<LinkingEvent>| event.as_ref().map_or(u64::MAX, |event| event.wall_ms);
+    let answer =
+        Answer::new(history, incident.map_or(Scope::History, |it| Scope::Incident(time(&it.opened)..time(&it.closed))));
     page.push(answer::lead(&answer));
     let facts = Facts::default()
         .with("From", Cell::text(timestamp(period.start)))

@@ -142,7 +142,9 @@ fn markers(events: &[Event], period: &Range<u64>) -> Vec<Marker> {
 
 #[cfg(test)]
 mod tests {
-    use kindred_health::snapshot::{self, Interval, Snapshot};
+    use kindred_health::funnel::{Funnel, Interval};
+    use kindred_health::legacy::{SavedCounts, with_steps};
+    use kindred_health::snapshot::{self, Snapshot};
     use kindred_reports::health::answer::{Answer, Scope};
     use kindred_reports::health::timeline::{events, period};
 
@@ -156,13 +158,16 @@ mod tests {
     fn points_and_markers_share_one_time_axis() {
         let point = |age_seconds, linked, failed| Interval { age_seconds, linked, failed, ..Interval::default() };
         let marker = |wall_ms| snapshot::Marker::new(wall_ms, "node a".into(), "started".into());
-        let chart = trend(&Snapshot {
-            taken_at_ms: 30_000,
-            window_seconds: 20,
-            series: vec![point(10, 20, 0), point(0, 5, 15)],
-            markers: [1_000, 20_000, 20_100, 25_000].map(marker).into(),
-            ..Snapshot::default()
-        });
+        let chart = trend(&with_steps(
+            Snapshot {
+                taken_at_ms: 30_000,
+                window_seconds: 20,
+                funnel: Funnel { series: vec![point(10, 20, 0), point(0, 5, 15)], ..Funnel::default() },
+                markers: [1_000, 20_000, 20_100, 25_000].map(marker).into(),
+                ..Snapshot::default()
+            },
+            &SavedCounts::default(),
+        ));
         let Line { from, to } = &chart.lines[1];
         assert_eq!([&*from.x, &*from.y, &*to.x, &*to.y], ["25.00%", "0.00%", "75.00%", "75.00%"]);
         assert_eq!(

@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use kindred_client::Client;
 use kindred_connect::RpcContext as _;
 use kindred_health::faults::Fault;
+use kindred_health::funnel::Segment;
+use kindred_health::latency;
 use kindred_health::limits::{HISTORY_KEPT_SECONDS, SHORT_INTERVAL_SECONDS, WINDOW_SECONDS_MAX};
 use kindred_health::snapshot::{Anomaly, Snapshot};
 use kindred_health::steps::Loss;
 use kindred_health::steps::labels::{
     APP_VERSION, APPROVER_APP_VERSION, GATEWAY, HOME_REGION, PLATFORM, POLICY_VERSION, REGION,
 };
-use kindred_health::{latency, merge};
 use kindred_process::duration;
 use kindred_process::output::{self, Exit, Output, lines, table, thousands, timestamp};
 use kindred_reports::health::answer::{Answer, Scope, span, standing};
@@ -142,9 +143,6 @@ fn heading(snapshot: &Snapshot) -> String {
         let nodes = escaped(&snapshot.nodes_missing.join(", "));
         text += &format!("Partial: no answer from {nodes}. The calls served there are missing.\n");
     }
-    if !snapshot.unavailable_regions.is_empty() {
-        text += &format!("A shard has no leader in {}.\n", escaped(&snapshot.unavailable_regions.join(", ")));
-    }
     text + &incident_lines(&snapshot.incidents)
 }
 
@@ -167,9 +165,17 @@ fn anomalies(anomalies: &[Anomaly], is_history: bool) -> Option<String> {
 }
 
 fn journeys(snapshot: &Snapshot) -> String {
-    let mut rows = table(&["journey", ">success", ">usual", ">users"]);
+    let mut rows = table(&["journey", ">success", ">usual", ">succeeded", ">lost users", "state now"]);
     for it in success::journeys(snapshot) {
-        rows.add_row([it.journey.title().to_owned(), percent(it.share), percent(it.usual), thousands(it.users)]);
+        let state = snapshot.journeys.iter().find(|now| now.journey == it.journey).map_or("-", |now| now.state.title());
+        rows.add_row([
+            it.journey.title().to_owned(),
+            percent(it.share),
+            percent(it.usual),
+            thousands(it.succeeded),
+            thousands(it.lost),
+            state.to_owned(),
+        ]);
     }
     lines(&rows)
 }
@@ -197,7 +203,14 @@ fn differences(fault: &Fault) -> Option<String> {
 }
 
 fn other_faults(faults: &[&Fault], now_ms: u64, limit: usize) -> Option<String> {
-    let rows = faults.iter().map(|it| [escaped(&it.cause), standing(it), span(it, now_ms), thousands(it.users)]);
+    let rows = faults.iter().map(|it| {
+        [
+            escaped(&it.cause),
+            standing(it),
+            span(it, now_ms),
+            if it.users == 0 { "-".to_owned() } else { thousands(it.users) },
+        ]
+    });
     limited(["other fault", "state", "when", ">users"], rows, limit)
 }
 
@@ -231,7 +244,7 @@ fn steps(snapshot: &Snapshot, limit: usize) -> Option<String> {
 }
 
 fn funnel(snapshot: &Snapshot) -> String {
-    let all = merge::total(&snapshot.segments);
+    let all = Segment::total(&snapshot.funnel.segments);
     let [opened, scanned, approved, linked, history] =
         [all.opened, all.scanned, all.approved, all.linked, all.history_complete].map(thousands);
     format!("{opened} opened, {scanned} scanned, {approved} approved, {linked} linked, {history} history complete\n")
@@ -256,18 +269,25 @@ fn groups(by: &[String], groups: &[GroupRow], limit: usize) -> Option<String> {
             escaped(&it.name),
             percent(it.share),
             percent(it.usual),
-            thousands(it.users),
+            thousands(it.linked),
+            thousands(it.lost),
             thousands(it.sign_outs),
             worst.map(|it| format!("{}: lost {}", it.step.title(), success::lost(it))).unwrap_or_default(),
             escaped(worst.map_or("", success::main_reason)),
         ]
     });
-    limited([title.as_str(), ">success", ">usual", ">users", ">sign-outs", "worst step", "main reason"], rows, limit)
+    limited(
+        [title.as_str(), ">success", ">usual", ">linked", ">lost users", ">sign-outs", "worst step", "main reason"],
+        rows,
+        limit,
+    )
 }
 
 #[cfg(test)]
 mod tests {
-    use kindred_health::snapshot::{ReasonCount, Segment, Stage};
+    use kindred_health::funnel::{Funnel, ReasonCount};
+    use kindred_health::legacy::{SavedCounts, with_steps};
+    use kindred_health::snapshot::Stage;
     use serde_json::json;
 
     use super::*;
@@ -277,10 +297,17 @@ mod tests {
         Segment { platform: "web".into(), app_version: app_version.into(), linked, failures, ..Segment::default() }
     }
 
+    fn snapshot_of(segments: Vec<Segment>) -> Snapshot {
+        with_steps(
+            Snapshot { funnel: Funnel { segments, ..Funnel::default() }, ..Snapshot::default() },
+            &SavedCounts::default(),
+        )
+    }
+
     #[test]
     fn an_outage_outranks_one_failed_attempt() {
         let segments = [segment("faulty", 980, 20), segment("rare", 0, 1), segment("broken", 200, 300)];
-        let snapshot = Snapshot { segments: segments.into(), ..Snapshot::default() };
+        let snapshot = snapshot_of(segments.into());
         let text = describe(&snapshot, &Args { window: 60, until: None, by: vec!["version".into()], limit: 2 });
         let last: Vec<_> = text.lines().rev().take(3).filter_map(|line| line.split_whitespace().nth(1)).collect();
         assert_eq!(last, ["1", "faulty", "broken"], "{text}");
@@ -299,7 +326,7 @@ mod tests {
             "series": [{"age_seconds": 10, "linked": 20}, {"failed": 20}],
         });
         let args = Args { window: 20, until: None, by: Vec::new(), limit: 0 };
-        let text = describe(&serde_json::from_value(snapshot).unwrap(), &args);
+        let text = describe(&with_steps(serde_json::from_value(snapshot).unwrap(), &SavedCounts::default()), &args);
         let lead = "Links fail\\u{1b}, since 00:00:12 UTC.\nIt has affected 20 users.\nNext step: Roll back.\n";
         assert!(text.starts_with(lead) && !text.contains('\u{1b}'), "{text}");
         assert!(["|█▁|", "| =|", "|^ |", "Node a started"].iter().all(|part| text.contains(part)), "{text}");
@@ -308,7 +335,7 @@ mod tests {
     #[test]
     fn hostile_text_and_counts_are_shown_safely() {
         let segments = vec![segment("\u{1b}[2J", u64::MAX, u64::MAX), segment("\u{1b}[2J", 1, 1)];
-        let snapshot = Snapshot { segments, nodes_missing: vec!["boston-0".into()], ..Snapshot::default() };
+        let snapshot = Snapshot { nodes_missing: vec!["boston-0".into()], ..snapshot_of(segments) };
         let text = describe(&snapshot, &Args { window: 60, until: None, by: Vec::new(), limit: 10 });
         assert!(!text.contains('\u{1b}') && text.contains("[2J"), "{text}");
         assert!(text.contains("Partial: no answer from boston-0"), "{text}");

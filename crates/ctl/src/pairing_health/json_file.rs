@@ -3,7 +3,9 @@
 use std::path::Path;
 
 use kindred_health::diagnosis::Report;
-use kindred_health::snapshot::{Segment, Snapshot};
+use kindred_health::funnel::Segment;
+use kindred_health::legacy::with_steps;
+use kindred_health::snapshot::Snapshot;
 use kindred_process::output::Exit;
 use kindred_process::text_file;
 use serde::de::DeserializeOwned;
@@ -55,7 +57,8 @@ fn parse_snapshot(text: &str) -> Result<(Snapshot, Vec<String>), String> {
     };
     let known = json!(Snapshot::default());
     let known_in_segment = json!(Segment::default());
-    let mut unknown: Vec<_> = object.keys().filter(|key| known.get(key.as_str()).is_none()).cloned().collect();
+    let mut unknown: Vec<_> =
+        object.keys().filter(|key| known.get(key.as_str()).is_none() && *key != "sessions").cloned().collect();
     for (index, segment) in segments.iter().enumerate() {
         let fields = segment.as_object().ok_or_else(|| format!("`segments[{index}]` must be an object"))?;
         convert::<Segment>(fields, &format!("segments[{index}]."))?;
@@ -64,7 +67,7 @@ fn parse_snapshot(text: &str) -> Result<(Snapshot, Vec<String>), String> {
     }
     unknown.sort();
     unknown.dedup();
-    Ok((convert(&object, "")?, unknown))
+    Ok((with_steps(convert(&object, "")?, &convert(&object, "")?), unknown))
 }
 
 fn parse_object(text: &str) -> Result<Object, String> {
@@ -142,7 +145,8 @@ mod tests {
         for at in 0..text.len() {
             for edit in ["", "0", "9", "-", ".", "e", "\"", "\\", ",", "[", "}", " "] {
                 if let Ok((snapshot, _)) = parse_snapshot(&format!("{}{edit}{}", &text[..at], &text[at + 1..])) {
-                    assert_eq!(parse_snapshot(&json!(snapshot).to_string()), Ok((snapshot, Vec::new())));
+                    let (again, unknown) = parse_snapshot(&json!(snapshot).to_string()).unwrap();
+                    assert_eq!((json!(again), unknown), (json!(snapshot), Vec::new()));
                     accepted += 1;
                 }
             }

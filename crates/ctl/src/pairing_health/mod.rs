@@ -17,7 +17,12 @@ fn percent(part: u64, whole: u64) -> String {
 fn incident_lines(incidents: &[IncidentNotice]) -> String {
     let line = |IncidentNotice { id, region, message }: &IncidentNotice| {
         let place = if region.is_empty() { "the whole cluster" } else { region.as_str() };
-        format!("Incident {id} is open for {}: {}\n", escaped(place), escaped(message))
+        let what = if *id == 0 {
+            "Users see a notice".to_owned()
+        } else {
+            format!("Incident {id} is open for {}", escaped(place))
+        };
+        format!("{what}: {}\n", escaped(message))
     };
     incidents.iter().map(line).collect()
 }

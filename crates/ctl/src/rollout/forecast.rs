@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use kindred_core::linking::missed_minimum;
+use kindred_health::funnel::Segment;
 use kindred_health::guardrail::REFUSED_SHARE_MAX;
 use kindred_health::outcome::{Outcome, sum};
-use kindred_health::snapshot::{Segment, Stage};
+use kindred_health::snapshot::Stage;
 use kindred_process::output::thousands;
 use kindred_process::text::escaped;
 use kindred_wire::pb::admin::v1::LinkingPolicy;

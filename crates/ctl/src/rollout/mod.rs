@@ -81,7 +81,7 @@ async fn start(client: &Client, file: &Path, dry_run: bool, output: Output) -> a
     let reply = reply.map_err(|error| invalid_plan(file, &error).unwrap_or_else(|| rpc_error(operation, &error)))?;
     let rollout = reply.rollout.unwrap_or_default();
     let policy = rollout.plan.as_ref().and_then(|plan| plan.policy.as_ref());
-    let forecast = traffic.ok().zip(policy).map(|(traffic, policy)| Forecast::new(policy, &traffic.segments));
+    let forecast = traffic.ok().zip(policy).map(|(traffic, policy)| Forecast::new(policy, &traffic.funnel.segments));
     if output == Output::Json {
         let mut value = show::rollout_json(&rollout);
         if dry_run {

@@ -1,4 +1,4 @@
-//! Merges the counts of all nodes. A node that does not answer in time is named as missing, and never fails a call.
+//! Merges the counts and the facts of all nodes. A node that does not answer in time is named as missing, and never fails a call.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -7,16 +7,20 @@ use std::sync::Arc;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared, join, join_all, join3};
 use kindred_core::env::Env;
-use kindred_core::id::RegionIndex;
+
 use kindred_health::analysis::Analysis;
-use kindred_health::anomalies::{self, Finding};
+use kindred_health::anomalies;
+use kindred_health::facts::Table;
 use kindred_health::faults::{self, Fault, FaultState};
 use kindred_health::guardrail::{ArmCounts, TrialCounts};
 use kindred_health::history;
-use kindred_health::limits::RECENT_WINDOWS;
+use kindred_health::limits::{RECENT_WINDOWS, WINDOW_SECONDS_MAX};
 use kindred_health::merge::{merge, merge_baselines};
-use kindred_health::snapshot::{Anomaly, Baseline, IncidentNotice, Snapshot};
+use kindred_health::recorder::Windows;
+use kindred_health::snapshot::{Anomaly, Baseline, IncidentNotice, Marker, Snapshot};
 use kindred_health::sources::Sources;
+use kindred_health::summary::Summary;
+use kindred_wire::gateways::clock_offset_ms;
 use kindred_wire::routing::health::{
     Arm, ArmTotals, HealthObserver as _, HealthReply, HealthRequest, Period, TicketNote,
 };
@@ -30,6 +34,11 @@ use crate::routing::ShardRouter;
 const RECENT_CACHED_MS: u64 = 2_000;
 const BASELINE_CACHED_MS: u64 = 20_000;
 
+/// How long a fault stays among the present's after its end.
+const LISTED_MS: u64 = 1_000 * WINDOW_SECONDS_MAX as u64;
+
+/// The replies by node, including this one's, and the names of the nodes that gave none.
+type Replies = (BTreeMap<String, HealthReply>, Vec<String>);
 type Fetch<T> = Shared<BoxFuture<'static, Arc<T>>>;
 
 /// The latest fetch of something, after the time at which it expires.
@@ -41,11 +50,16 @@ pub(crate) struct Recent {
     windows: Vec<Analysis>,
     pub(crate) anomalies: Vec<Anomaly>,
     pub(crate) faults: Vec<Fault>,
+    pub(crate) summary: Summary,
 }
 
 impl Recent {
     pub(crate) fn windows(&self) -> Vec<&Analysis> {
         self.windows.iter().collect()
+    }
+
+    pub(crate) fn longest(&self) -> Option<&Snapshot> {
+        self.windows.last().map(|window| &window.snapshot)
     }
 }
 
@@ -54,8 +68,7 @@ pub(crate) struct ClusterHealth {
     router: Arc<ShardRouter>,
     pub(super) monitor: Arc<Monitor>,
     recent: Cache<Recent>,
-    /// With the renewals of the last hour.
-    baseline: Cache<(Baseline, u64)>,
+    baseline: Cache<Baseline>,
 }
 
 impl ClusterHealth {
@@ -67,8 +80,11 @@ impl ClusterHealth {
     /// The counts of a window, with the baseline and the anomalies of the present.
     pub(crate) async fn full_snapshot(self: &Arc<Self>, window_seconds: u32) -> Snapshot {
         let (snapshot, recent) = join(self.snapshot(window_seconds), self.recent()).await;
-        let baseline = recent.windows.first().map(|window| window.snapshot.baseline.clone()).unwrap_or_default();
-        Snapshot { baseline, anomalies: recent.anomalies.clone(), faults: recent.faults.clone(), ..snapshot }
+        let longest = recent.longest().map(|it| (it.baseline.clone(), it.incidents.clone()));
+        let (baseline, incidents) = longest.unwrap_or_default();
+        let (anomalies, faults) = (recent.anomalies.clone(), recent.faults.clone());
+        Snapshot { baseline, incidents, anomalies, faults, journeys: recent.summary.journeys.clone(), ..snapshot }
+            .with_funnel(Windows::interval_seconds(window_seconds))
     }
 
     async fn snapshot(&self, window_seconds: u32) -> Snapshot {
@@ -80,25 +96,21 @@ impl ClusterHealth {
         clocks.sort_unstable();
         let taken_at_ms = clocks.get(clocks.len() / 2).copied().unwrap_or_else(|| self.env.clock.wall_ms());
         let counts = merge(parts.into_iter().map(|part| part.on_clock(taken_at_ms)));
+        Snapshot { taken_at_ms, window_seconds, nodes_reporting, nodes_missing, ..counts }
+    }
+
+    /// The open incidents, and the latest notice while a fault from before it is open.
+    fn incidents(&self, facts: &Table, faults: &[Fault]) -> Vec<IncidentNotice> {
         let registry = self.router.shards().registry();
         let incidents = registry.linking.open_incidents().map(|incident| IncidentNotice {
             id: incident.id,
             region: incident.region.map(|region| self.router.region_name(region)).unwrap_or_default(),
             message: incident.message.clone(),
         });
-        Snapshot {
-            taken_at_ms,
-            window_seconds,
-            nodes_reporting,
-            nodes_missing,
-            incidents: incidents.collect(),
-            unavailable_regions: self
-                .leaderless_regions()
-                .into_iter()
-                .map(|region| self.router.region_name(region))
-                .collect(),
-            ..counts
-        }
+        let is_current =
+            |ms: u64| faults.iter().any(|it| it.is_open() && !it.journeys.is_empty() && it.started_ms <= ms);
+        let notice = facts.notices().pop().filter(|notice| is_current(notice.wall_ms));
+        incidents.chain(notice.map(|it| IncidentNotice { id: 0, region: String::new(), message: it.message })).collect()
     }
 
     /// All clients ask at once during an outage, so they share the result.
@@ -106,45 +118,69 @@ impl ClusterHealth {
         let health = self.clone();
         self.cached(&self.recent, RECENT_CACHED_MS, async move {
             let snapshots = join_all(RECENT_WINDOWS.map(|window_seconds| health.snapshot(window_seconds)));
-            let others = join3(health.baseline(), health.faults(), health.missing_gateways());
-            let (snapshots, (baseline, faults, missing)) = join(snapshots, others).await;
-            off_worker(|| health.analyse(snapshots, &baseline, faults, missing))
+            let (snapshots, baseline, (inferred, _)) =
+                join3(snapshots, health.baseline(), health.exchange_records(HealthRequest::default())).await;
+            off_worker(|| health.analyse(snapshots, &baseline, inferred))
         })
     }
 
-    /// Also updates this node's copy of the records.
-    fn analyse(
-        &self,
-        snapshots: Vec<Snapshot>,
-        (baseline, hourly_renewals): &(Baseline, u64),
-        mut faults: Vec<Fault>,
-        missing_gateways: Vec<Finding>,
-    ) -> Recent {
+    /// Also updates this node's copy of the inferred records.
+    fn analyse(&self, snapshots: Vec<Snapshot>, baseline: &Baseline, mut faults: Vec<Fault>) -> Recent {
         let now_ms = snapshots.first().map_or(0, |snapshot| snapshot.taken_at_ms);
         // After a restart of all nodes, only the history has the records.
-        snapshots.last().into_iter().flat_map(|longest| &longest.faults).for_each(|it| faults::add(&mut faults, it));
+        let stored = snapshots.last().into_iter().flat_map(|longest| &longest.faults);
+        stored.filter(|it| !it.is_fact()).for_each(|it| faults::add(&mut faults, it));
+        let table = self.facts_at(now_ms);
+        let facts = table.faults(now_ms.saturating_sub(LISTED_MS), now_ms);
         let windows = snapshots.into_iter().map(|it| Analysis::new(Snapshot { baseline: baseline.clone(), ..it }));
-        let windows: Vec<_> = windows.map(|window| window.with_hourly_renewals(*hourly_renewals)).collect();
-        let mut findings = anomalies::find(&Vec::from_iter(&windows));
-        let anomalies = findings.iter().map(|finding| finding.anomaly.clone()).collect();
-        findings.extend(missing_gateways);
-        faults::update(&mut faults, &findings, now_ms);
+        let mut windows: Vec<_> = windows.collect();
+        let borrowed = Vec::from_iter(&windows);
+        let findings = anomalies::find(&borrowed);
+        faults::update(&mut faults, &facts, &borrowed, &findings, now_ms);
         self.monitor.faults.lock().clone_from(&faults);
-        Recent { windows, anomalies, faults }
+        let symptoms = || faults.iter().filter(|it| it.state == FaultState::Active).flat_map(|it| &it.symptoms);
+        let anomalies =
+            findings.into_iter().map(|it| it.anomaly).filter(|it| symptoms().any(|known| known.is_same(it))).collect();
+        let faults = joined(faults, facts);
+        let incidents = self.incidents(&table, &faults);
+        windows.iter_mut().for_each(|window| window.snapshot.incidents.clone_from(&incidents));
+        let summary = windows.last().map(|longest| Summary::new(&longest.snapshot, &faults)).unwrap_or_default();
+        Recent { windows, anomalies, faults, summary }
     }
 
-    /// The records of all nodes, as they last updated them.
+    /// This node's logs of facts, on a clock that shows `now_ms`.
+    fn facts_at(&self, now_ms: u64) -> Table {
+        self.monitor.facts.lock().clone().shifted(now_ms.wrapping_sub(self.monitor.counts.now_ms()).cast_signed())
+    }
+
+    /// The records of the last hour. The inferred ones are as the nodes last updated them.
     pub(crate) async fn faults(&self) -> Vec<Fault> {
-        merge_faults(self.ask_all(HealthRequest { wants_faults: true, ..Default::default() }).await.0.values_mut())
+        let (inferred, _) = self.exchange_records(HealthRequest::default()).await;
+        let now_ms = self.env.clock.wall_ms();
+        joined(inferred, self.facts_at(now_ms).faults(now_ms.saturating_sub(LISTED_MS), now_ms))
     }
 
-    fn baseline(self: &Arc<Self>) -> Fetch<(Baseline, u64)> {
+    /// Sends `request` to all nodes, and takes their logs of facts. Returns their inferred records and their replies.
+    async fn exchange_records(&self, request: HealthRequest) -> (Vec<Fault>, Replies) {
+        let known_facts = self.monitor.facts.lock().sequences();
+        let sent_ms = self.monitor.counts.now_ms();
+        let (mut replies, missing) = self.ask_all(HealthRequest { wants_faults: true, known_facts, ..request }).await;
+        let now_ms = self.monitor.counts.now_ms();
+        let mut inferred = Vec::new();
+        for reply in replies.values_mut() {
+            reply.faults.drain(..).for_each(|copy| faults::add(&mut inferred, &copy.into()));
+            let theirs = reply.facts.take().unwrap_or_default();
+            let offset_ms = clock_offset_ms(theirs.now_ms, sent_ms, now_ms).saturating_neg();
+            self.monitor.facts.lock().merge(theirs.logs, offset_ms, now_ms);
+        }
+        (inferred, (replies, missing))
+    }
+
+    fn baseline(self: &Arc<Self>) -> Fetch<Baseline> {
         let health = self.clone();
         self.cached(&self.baseline, BASELINE_CACHED_MS, async move {
             let (replies, _) = health.ask_all(HealthRequest { wants_baseline: true, ..Default::default() }).await;
-            let hourly_renewals = replies.values().map(|reply| reply.hourly_renewals).fold(0, u64::saturating_add);
-            let parts = replies.into_values().filter_map(|reply| reply.baseline).map(Baseline::from);
-            (merge_baselines(parts), hourly_renewals)
+            merge_baselines(replies.into_values().filter_map(|reply| reply.baseline).map(Baseline::from))
         })
     }
 
@@ -168,14 +204,16 @@ impl ClusterHealth {
     pub(crate) async fn history(&self, period: Range<u64>) -> Snapshot {
         let period = history::align(period, self.monitor.counts.now_ms());
         let asked = Some(Period { from_ms: period.start, to_ms: period.end });
-        let request = HealthRequest { period: asked, wants_baseline: true, wants_faults: true, ..Default::default() };
-        let (mut replies, mut nodes_missing) = self.ask_all(request).await;
+        let request = HealthRequest { period: asked, wants_baseline: true, ..Default::default() };
+        let (current, (mut replies, mut nodes_missing)) = self.exchange_records(request).await;
         let mut nodes: BTreeSet<_> = replies.keys().cloned().collect();
         let baseline = merge_baselines(replies.values_mut().filter_map(|it| it.baseline.take()).map(Baseline::from));
-        let current = merge_faults(replies.values_mut());
+
         let mut counts = history::combine(replies.into_values().flat_map(|it| it.history).map(Snapshot::from), &period);
         nodes.extend(counts.nodes_reporting.iter().cloned());
         nodes_missing.retain(|node| !nodes.contains(node));
+        // The history has facts only for the baseline.
+        counts.faults.retain(|stored| !stored.is_fact());
         // A record may have been open when the period ended, or when all nodes stopped.
         for fault in counts.faults.iter_mut().filter(|fault| fault.is_open()) {
             fault.state = FaultState::Ended;
@@ -185,7 +223,21 @@ impl ClusterHealth {
         let is_in_period =
             |it: &&Fault| it.started_ms < period.end && (it.is_open() || it.last_seen_ms >= period.start);
         current.iter().filter(is_in_period).for_each(|fault| faults::add(&mut counts.faults, fault));
-        Snapshot { nodes_reporting: nodes.into_iter().collect(), nodes_missing, baseline, ..counts }
+        let now_ms = self.env.clock.wall_ms();
+        let table = self.facts_at(now_ms);
+        let mut facts = table.faults(period.start, now_ms);
+        facts.retain(|fault| fault.started_ms < period.end && fault.last_loss_ms >= period.start);
+        for notice in table.notices().into_iter().filter(|notice| period.contains(&notice.wall_ms)) {
+            counts.markers.push(Marker::new(
+                notice.wall_ms,
+                "an operator".to_owned(),
+                format!("told users: {}", notice.message),
+            ));
+        }
+        let faults = joined(std::mem::take(&mut counts.faults), facts);
+        let nodes_reporting = nodes.into_iter().collect();
+        let whole = Snapshot { nodes_reporting, nodes_missing, baseline, faults, ..counts };
+        history::cut_at(whole.with_funnel(history::step_seconds(&period)), now_ms)
     }
 
     /// What each node remembers of a ticket, or of an account's latest tickets. Either id may be empty.
@@ -207,8 +259,7 @@ impl ClusterHealth {
         counts
     }
 
-    /// Returns the replies by node, including this one's, and the names of the nodes that gave none.
-    pub(super) async fn ask_all(&self, request: HealthRequest) -> (BTreeMap<String, HealthReply>, Vec<String>) {
+    pub(super) async fn ask_all(&self, request: HealthRequest) -> Replies {
         let peers: Vec<String> = self.router.shards().health_peers().into_keys().collect();
         let asks: Vec<_> =
             peers.iter().map(|peer| self.router.shards().peer_health(peer.clone(), request.clone())).collect();
@@ -223,20 +274,12 @@ impl ClusterHealth {
         }
         (replies, missing)
     }
-
-    fn leaderless_regions(&self) -> BTreeSet<RegionIndex> {
-        let shards = self.router.shards().map().shards().into_iter();
-        shards
-            .filter(|(shard, _)| self.router.shards().leader(*shard).is_none())
-            .filter_map(|(_, region)| region)
-            .collect()
-    }
 }
 
-fn merge_faults<'a>(replies: impl Iterator<Item = &'a mut HealthReply>) -> Vec<Fault> {
-    let mut merged = Vec::new();
-    replies.flat_map(|reply| reply.faults.drain(..)).for_each(|copy| faults::add(&mut merged, &copy.into()));
-    merged
+fn joined(mut inferred: Vec<Fault>, facts: Vec<Fault>) -> Vec<Fault> {
+    inferred.extend(facts);
+    inferred.sort_by_key(|fault| fault.detected_ms);
+    inferred
 }
 
 fn arm_counts(ArmTotals { counts, link_sources, platforms }: ArmTotals) -> ArmCounts {

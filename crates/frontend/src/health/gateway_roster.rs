@@ -1,7 +1,7 @@
 //! The latest report of each gateway process, and what follows from them. Only durations are compared, so no wall clock
 //! matters.
 //!
-//! **Invariant:** a gateway is missing only if it was silent while its node was there to hear it.
+//! **Invariant:** a gateway is missing only if it was silent while a node that it could report to was there to hear it.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,9 +11,9 @@ use kindred_wire::gateways::{FORGOTTEN_AFTER_MS, GATEWAYS_MAX, MISSING_AFTER_MS,
 use kindred_wire::pb::status::v1::{GatewayReport, GatewayStanding, GatewayState};
 
 /// The longest time between two calls of [`Roster::advance`] on a running node.
-pub(super) const TICK_MS: u64 = 10_000;
+const TICK_MS: u64 = 1_000;
 /// A longer time between them means that the node was paused.
-const PAUSE_MS: u64 = 15_000;
+const PAUSE_MS: u64 = 3_000;
 const _: () = assert!(TICK_MS < PAUSE_MS && PAUSE_MS + 2 * REPORT_INTERVAL_MS < MISSING_AFTER_MS);
 
 pub(super) struct Roster {
@@ -77,6 +77,10 @@ impl Roster {
         self.now_ms - self.listening_since_ms
     }
 
+    pub(super) fn live(&self) -> usize {
+        self.unreplaced().into_iter().filter(|entry| entry.is_live()).count()
+    }
+
     pub(super) fn knows(&self, instance: u64) -> bool {
         self.entries.contains_key(&instance)
     }
@@ -134,13 +138,15 @@ impl Roster {
         self.entries.values().map(note).collect()
     }
 
-    /// `listening_ms` has, for each node that has just answered, how long it has run without a pause.
-    pub(super) fn standings(&self, listening_ms: &BTreeMap<String, u64>) -> Vec<GatewayStanding> {
+    /// `listening_ms` has, for each node that has just answered, how long it has run without a pause. A node that
+    /// `has_quorum` is not the one that is cut off, so a gateway whose node is down should have reported to another.
+    pub(super) fn standings(&self, listening_ms: &BTreeMap<String, u64>, has_quorum: bool) -> Vec<GatewayStanding> {
         let mut current = self.unreplaced();
         current.sort_by(|a, b| a.report.name.cmp(&b.report.name));
         let live: Vec<_> = current.iter().filter(|entry| entry.is_live()).map(|entry| &entry.report).collect();
         let standings = current.iter().map(|entry| {
-            let listened_ms = listening_ms.get(&entry.node).map_or(0, |ms| self.listening_ms().min(*ms));
+            let listened_ms = listening_ms.get(&entry.node).copied().or(has_quorum.then_some(u64::MAX));
+            let listened_ms = listened_ms.map_or(0, |ms| self.listening_ms().min(ms));
             let (state, differences) = match entry.is_live() {
                 true => (GatewayState::Live, differences(&entry.report, &live)),
                 false if entry.report.stopped_ms > 0 => (GatewayState::Stopped, Vec::new()),
@@ -211,7 +217,7 @@ mod tests {
 
     #[track_caller]
     fn check(roster: &Roster, expected: &str) {
-        let standings = roster.standings(&[("node".to_owned(), roster.listening_ms())].into());
+        let standings = roster.standings(&[("node".to_owned(), roster.listening_ms())].into(), true);
         let row = |it: &GatewayStanding| {
             format!("{} {:?}{}", it.report.as_ref().unwrap().name, it.state(), "!".repeat(it.differences.len()))
         };
@@ -239,8 +245,9 @@ mod tests {
         run_for(&mut roster, MISSING_AFTER_MS);
         check(&roster, "a Missing");
         for listening_ms in [BTreeMap::new(), [("node".to_owned(), 1_000)].into()] {
-            assert_eq!(roster.standings(&listening_ms)[0].state(), GatewayState::Unspecified);
+            assert_eq!(roster.standings(&listening_ms, false)[0].state(), GatewayState::Unspecified);
         }
+        assert_eq!(roster.standings(&BTreeMap::new(), true)[0].state(), GatewayState::Missing);
     }
 
     #[test]

@@ -2,25 +2,20 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use futures::future::join_all;
 use kindred_core::env::Env;
-use kindred_health::anomalies::Finding;
-use kindred_health::steps::UserGroup;
+use kindred_health::facts::{Fact, FactKind};
+use kindred_health::steps::{Journey, UserGroup};
 use kindred_wire::gateways::{REPORT_INTERVAL_MS, clock_offset_ms};
 use kindred_wire::pb::status::v1::{GatewayReport, GatewayState, ListGatewaysReply};
 use kindred_wire::routing::health::{GatewayNotes, HealthRequest};
 use kindred_wire::shards::Shards;
 use parking_lot::Mutex;
 
-use super::cluster::ClusterHealth;
 use super::counting::counts::Counts;
-use super::gateway_roster::{Roster, TICK_MS};
+use super::gateway_roster::Roster;
 use crate::metrics;
-
-/// The connected nodes that start exchanges and export the metrics, by the order of their names.
-const EXPORTERS: usize = 2;
 
 pub(crate) struct Gateways {
     /// Weak, because the shards hold the monitor as their observer.
@@ -30,20 +25,29 @@ pub(crate) struct Gateways {
     roster: Mutex<Roster>,
 }
 
-impl ClusterHealth {
-    /// The gateways that fell silent without a clean stop, and that no other has replaced.
-    pub(crate) async fn missing_gateways(&self) -> Vec<Finding> {
-        let gateways = &self.monitor.gateways;
-        let missing = gateways.list().await.gateways.into_iter().filter(|it| it.state() == GatewayState::Missing);
-        let finding = |report: GatewayReport| {
-            let own = report.certificates.iter().find(|certificate| certificate.purpose == "cluster");
-            match own.is_some_and(|certificate| certificate.expires_ms <= gateways.env.clock.wall_ms()) {
-                true => Finding::expired_gateway(&report.name),
-                false => Finding::missing_gateway(&report.name),
-            }
-        };
-        missing.filter_map(|standing| standing.report).map(finding).collect()
-    }
+/// What follows from the gateways that are not live. `had_none` keeps the last of them from being forgotten.
+pub(crate) fn facts(list: &ListGatewaysReply, had_none: bool) -> Vec<Fact> {
+    let all = || list.gateways.iter().filter_map(|it| Some((it, it.report.as_ref()?)));
+    let live = || all().filter(|(it, _)| it.state() == GatewayState::Live);
+    let missing = all().filter(|(it, _)| it.state() == GatewayState::Missing).map(|(it, report)| {
+        let own = report.certificates.iter().find(|certificate| certificate.purpose == "cluster");
+        let now_ms = report.started_ms.saturating_add(report.uptime_ms).saturating_add(it.silent_ms);
+        let has_expired = own.is_some_and(|certificate| certificate.expires_ms <= now_ms);
+        let detail = if has_expired { "its certificate for the nodes has expired" } else { "" };
+        let fact = Fact { lasted_ms: it.silent_ms, ..Fact::new(FactKind::GatewayMissing, &report.name, detail) };
+        let was_last = live().next().is_some() && live().all(|(_, other)| other.region != report.region);
+        let regions = Vec::from_iter(Some(report.region.clone()).filter(|region| !region.is_empty()));
+        if was_last { Fact { journeys: Journey::ALL.into(), regions, ..fact } } else { fact }
+    });
+    let is_gone = |state| matches!(state, GatewayState::Missing | GatewayState::Stopped);
+    let lasted_ms = all().map(|(it, _)| it.silent_ms).min();
+    let has_none = if had_none {
+        live().next().is_none()
+    } else {
+        lasted_ms.is_some() && all().all(|(it, _)| is_gone(it.state()))
+    };
+    let none = Fact { lasted_ms: lasted_ms.unwrap_or_default(), total_at: 1, ..Fact::new(FactKind::NoGateway, "", "") };
+    missing.chain(has_none.then_some(none)).collect()
 }
 
 impl Gateways {
@@ -104,25 +108,19 @@ impl Gateways {
             listening_ms.insert(peer, notes.listening_ms);
             self.with_roster(|roster| roster.merge(notes.gateways));
         }
-        let gateways = self.with_roster(|roster| roster.standings(&listening_ms));
+        let has_quorum =
+            shards.map().shards().into_iter().all(|(shard, region)| region.is_some() || shards.leader(shard).is_some());
+        let gateways = self.with_roster(|roster| roster.standings(&listening_ms, has_quorum));
         ListGatewaysReply { gateways, node_clock_offsets_ms: from_median(offsets) }
     }
 
-    /// Keeps the roster and the metrics current, until dropped.
-    pub(crate) async fn run(self: Arc<Self>) {
-        let mut list = ListGatewaysReply::default();
-        loop {
-            export(&list);
-            self.with_roster(|_| ());
-            tokio::time::sleep(Duration::from_millis(TICK_MS)).await;
-            list = if self.is_exporter() { self.list().await } else { ListGatewaysReply::default() };
-        }
+    /// Call it every second, so that the roster can tell a pause of this node from a gateway's silence.
+    pub(crate) fn tick(&self) {
+        self.with_roster(|_| ());
     }
 
-    fn is_exporter(&self) -> bool {
-        let Some(shards) = self.shards.upgrade() else { return false };
-        let own = shards.node_name();
-        shards.health_peers().into_iter().filter(|(name, can_answer)| *can_answer && *name < own).count() < EXPORTERS
+    pub(crate) fn live(&self) -> usize {
+        self.with_roster(|roster| roster.live())
     }
 }
 
@@ -134,7 +132,7 @@ fn from_median(offsets: BTreeMap<String, i64>) -> BTreeMap<String, i64> {
     offsets.into_iter().map(|(node, offset)| (node, offset.saturating_sub(median))).collect()
 }
 
-fn export(list: &ListGatewaysReply) {
+pub(crate) fn export(list: &ListGatewaysReply) {
     let in_state = |state: GatewayState| list.gateways.iter().filter(|it| it.state() == state).count();
     let differing = list.gateways.iter().filter(|it| !it.differences.is_empty()).count();
     for (state, count) in

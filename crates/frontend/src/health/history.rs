@@ -5,9 +5,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use kindred_core::cluster::renewal::RenewalInterval;
-use kindred_health::history::{History, RenewalSchedule};
+use kindred_health::facts::Table;
+use kindred_health::history::History;
 use kindred_health::limits::{HISTORY_COPIES, WINDOW_SECONDS_MAX};
 use kindred_health::snapshot::{Baseline, Snapshot};
+use kindred_wire::pb::status::v1::FactLogs;
 use kindred_wire::routing::health::{HealthRequest, Period};
 use kindred_wire::shards::Shards;
 use parking_lot::Mutex;
@@ -30,25 +32,37 @@ pub struct HealthHistory {
     /// Weak, because the shards hold the monitor as their observer.
     shards: Weak<dyn Shards>,
     counts: Arc<Counts>,
+    facts: Arc<Mutex<Table>>,
     history: Mutex<History>,
     /// After the time at which it expires.
     baseline: Mutex<(u64, Baseline)>,
 }
 
 impl HealthHistory {
-    pub(super) fn new(shards: &Arc<dyn Shards>, counts: Arc<Counts>) -> Self {
+    pub(super) fn new(shards: &Arc<dyn Shards>, counts: Arc<Counts>, facts: Arc<Mutex<Table>>) -> Self {
         let (history, baseline) = Default::default();
-        Self { node: shards.node_name(), shards: Arc::downgrade(shards), counts, history, baseline }
+        Self { node: shards.node_name(), shards: Arc::downgrade(shards), counts, facts, history, baseline }
     }
 
     /// Takes back what an earlier run stored. Call it once, as soon as the node has started.
-    pub fn restore(&self, stored: &History) {
+    pub fn restore(&self, stored: &History, facts: FactLogs) {
+        self.facts.lock().restore(facts, self.counts.now_ms());
         let mut history = self.history.lock();
         stored.records().values().for_each(|record| _ = history.insert(&record.bytes));
         let since_ms = self.counts.now_ms().saturating_sub(1_000 * u64::from(WINDOW_SECONDS_MAX));
-        stored.snapshots(&self.node, since_ms..u64::MAX).for_each(|minute| self.counts.restore(&minute));
+        stored.snapshots(&self.node, since_ms..u64::MAX).for_each(|minute| self.counts.restore(minute));
         drop(history);
         *self.baseline.lock() = Default::default();
+    }
+
+    /// The logs of facts, which change every second.
+    pub fn facts(&self) -> FactLogs {
+        self.facts.lock().newer_than(&BTreeMap::new(), self.counts.now_ms())
+    }
+
+    /// Says why the node is about to stop, as a clause.
+    pub fn set_stop_cause(&self, cause: &str) {
+        self.facts.lock().own.set_stop_cause(cause);
     }
 
     /// The history up to now, unless it still has this revision.
@@ -74,26 +88,17 @@ impl HealthHistory {
         off_worker(|| self.cached_baseline())
     }
 
-    pub(super) fn hourly_renewals(&self) -> u64 {
-        off_worker(|| self.current().hourly_renewals(&self.node, self.counts.now_ms(), self.renewal_schedule()))
-    }
-
-    fn renewal_schedule(&self) -> RenewalSchedule {
-        let registry = self.shards.upgrade().map(|shards| shards.registry()).unwrap_or_default();
-        let interval = RenewalInterval::of(&registry.settings);
-        RenewalSchedule::new(interval.ms(), interval.jitter_ms(), RenewalInterval::changed_ms(&registry.settings))
-    }
-
     fn cached_baseline(&self) -> Baseline {
-        let schedule = self.renewal_schedule();
+        let renewals_changed_ms =
+            self.shards.upgrade().and_then(|it| RenewalInterval::changed_ms(&it.registry().settings));
         let now_ms = self.counts.now_ms();
         let history = self.current();
         let mut cached = self.baseline.lock();
         if now_ms >= cached.0 {
-            let baseline = history.baseline(&self.node, now_ms, schedule);
+            let baseline = history.baseline(&self.node, now_ms, renewals_changed_ms);
             *cached = (now_ms + (1_000 * baseline.seconds / BASELINE_AGE_DIVISOR).min(BASELINE_AGE_MS_MAX), baseline);
         }
-        Baseline { expected_renewals: history.expected_renewals(&self.node, now_ms, schedule), ..cached.1.clone() }
+        cached.1.clone()
     }
 
     /// Runs until the node stops.

@@ -1,4 +1,4 @@
-//! Counts how users fare, and merges the counts of all nodes. See `docs/design/health.md`.
+//! Observes facts, counts how users fare, and merges both from all nodes. See `docs/design/health.md`.
 //!
 //! ```text
 //!   calls, applied entries ─► counting ─► this node's counts ─► history ─► copies on two other nodes
@@ -8,6 +8,7 @@
 
 pub(crate) mod cluster;
 pub(crate) mod counting;
+pub(crate) mod facts;
 mod gateway_roster;
 pub(crate) mod gateways;
 pub(crate) mod history;

@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 use kindred_core::env::Env;
 use kindred_core::id::ShardId;
 use kindred_core::state_machine::events::Event;
+use kindred_health::facts::Table;
 use kindred_health::faults::Fault;
 use kindred_health::snapshot::{Marker, OperatorAction};
 use kindred_health::steps::{Labels, labels};
@@ -26,7 +27,8 @@ const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
 pub(crate) struct Monitor {
     node: String,
-    /// This node's copy of the records.
+    pub(crate) facts: Arc<Mutex<Table>>,
+    /// This node's copy of the inferred records.
     pub(super) faults: Mutex<Vec<Fault>>,
     /// Weak, because the shards hold this monitor as their observer.
     pub(super) shards: Weak<dyn Shards>,
@@ -48,10 +50,13 @@ impl Monitor {
         let endings = Arc::new(Endings::new(shards, counts.clone(), callers.clone(), tickets.clone()));
         let handoffs =
             Arc::new(Handoffs::new(shards, counts.clone(), endings.clone(), callers.clone(), tickets.clone()));
-        let history = Arc::new(HealthHistory::new(shards, counts.clone()));
+        let instance = super::counting::endings::hash(&[shards.node_name().as_bytes(), &counts.now_ms().to_be_bytes()]);
+        let facts = Arc::new(Mutex::new(Table::new(&shards.node_name(), instance)));
+        let history = Arc::new(HealthHistory::new(shards, counts.clone(), facts.clone()));
         let gateways = Arc::new(Gateways::new(shards, env, counts.clone()));
         let monitor = Self {
             gateways,
+            facts,
             node: shards.node_name(),
             faults: Mutex::default(),
             shards: Arc::downgrade(shards),
@@ -86,11 +91,6 @@ impl Monitor {
         self.counts.record_marker(&Marker::new(self.counts.now_ms(), format!("node {}", self.node), change));
     }
 
-    /// Puts a time in which this node's process did not run on the timeline.
-    pub(crate) fn record_pause(&self, length: std::time::Duration) {
-        self.counts.record_marker(&Marker::pause(self.counts.now_ms(), &self.node, length.as_secs()));
-    }
-
     /// Keeps an operator's call in the health history, at the present time.
     pub(crate) fn record_action(&self, action: OperatorAction) {
         self.counts.record_action(action);
@@ -122,7 +122,9 @@ impl HealthObserver for Monitor {
             overcome: self.endings.overcome(&request.held).collect(),
             arms: request.arms.iter().map(|arm| self.counts.arm_totals(arm)).collect(),
             baseline: request.wants_baseline.then(|| self.history.baseline().into()),
-            hourly_renewals: if request.wants_baseline { self.history.hourly_renewals() } else { 0 },
+            facts: request
+                .wants_faults
+                .then(|| self.facts.lock().newer_than(&request.known_facts, self.counts.now_ms())),
             history: request.period.into_iter().flat_map(|it| self.history.by_node(it)).map(Into::into).collect(),
             gateways: request.gateways.map(|theirs| self.gateways.exchange(theirs)),
             tickets: self.tickets.find(&request.ticket, &request.account),

@@ -1,23 +1,29 @@
-//! The task that looks for faults while nobody asks, for the alerts, the log and the health history.
+//! The tasks that observe facts and look for faults while nobody asks, for the alerts, the log and the health history.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use kindred_health::faults::{Fault, Severity};
+use kindred_health::facts::{Fact, FactKind};
+use kindred_health::faults::{Fault, FaultState, Severity};
 use kindred_health::limits::WINDOW_SECONDS_DEFAULT;
 use kindred_health::outcome::Outcome;
 use kindred_health::steps::{Journey, Success, totals};
+use kindred_health::summary::has_succeeded_during;
+use kindred_wire::pb::status::v1::ListGatewaysReply;
+use parking_lot::Mutex;
+use tokio::time::sleep;
 
 use crate::health::cluster::{ClusterHealth, Recent};
 use crate::health::monitor::Monitor;
+use crate::health::{facts, gateways};
 use crate::metrics;
 use crate::routing::ShardRouter;
 use crate::subsystems::Subsystems;
 
-const INTERVAL: Duration = Duration::from_secs(10);
-const PAUSE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A timer that is this late shows that the process has not run.
-const PAUSE_MIN: Duration = Duration::from_secs(3);
+const OBSERVATION_INTERVAL: Duration = Duration::from_secs(1);
+const EXCHANGE_INTERVAL: Duration = Duration::from_secs(2);
+/// The counts are analysed at every this many exchanges.
+const ANALYSIS_EVERY: u64 = 5;
 /// The connected nodes that look, by the order of their names. Each one asks all the others.
 const DETECTORS: usize = 2;
 
@@ -25,82 +31,123 @@ pub(crate) struct Detector {
     router: Arc<ShardRouter>,
     monitor: Arc<Monitor>,
     health: Arc<ClusterHealth>,
+    /// From the latest exchange.
+    gateway_facts: Mutex<Vec<Fact>>,
 }
 
 impl Detector {
     pub(crate) fn new(shared: &Subsystems) -> Self {
-        Self { router: shared.router.clone(), monitor: shared.monitor.clone(), health: shared.health.clone() }
+        let Subsystems { router, monitor, health, .. } = shared;
+        Self {
+            router: router.clone(),
+            monitor: monitor.clone(),
+            health: health.clone(),
+            gateway_facts: Mutex::default(),
+        }
     }
 
     pub(crate) async fn run(self) {
         self.monitor.record_start();
-        futures::future::join(self.watch_for_pauses(), self.detect()).await;
+        futures::future::join(self.observe(), self.detect()).await;
     }
 
-    async fn watch_for_pauses(&self) {
+    /// It waits for no other node, so a gap in the log shows that this one has not run.
+    async fn observe(&self) {
         loop {
-            let due = tokio::time::Instant::now() + PAUSE_CHECK_INTERVAL;
-            tokio::time::sleep_until(due).await;
-            if due.elapsed() >= PAUSE_MIN {
-                self.monitor.record_pause(due.elapsed());
+            sleep(OBSERVATION_INTERVAL).await;
+            self.monitor.counts.count_due();
+            self.monitor.gateways.tick();
+            if let Some(mut present) = facts::observe(self.router.shards()) {
+                present.extend(self.gateway_facts.lock().iter().cloned());
+                self.monitor.facts.lock().own.observe(self.monitor.counts.now_ms(), &present);
             }
         }
     }
 
     async fn detect(&self) {
-        let mut known = Arc::<Recent>::default();
-        loop {
-            export(&known);
-            tokio::time::sleep(INTERVAL).await;
-            let own = self.router.shards().node_name();
-            let peers = self.router.shards().health_peers();
-            if peers.iter().filter(|(name, can_answer)| **can_answer && **name < own).count() >= DETECTORS {
-                // Every node's baseline leaves out the time of a fault.
-                let faults = self.health.faults().await;
-                faults.iter().filter(|fault| fault.is_open()).for_each(|it| self.monitor.counts.record_fault(it));
-                known = Arc::default();
+        let mut recent = Arc::<Recent>::default();
+        let mut known = Vec::new();
+        let mut list = ListGatewaysReply::default();
+        for round in 1_u64.. {
+            export(&known, &recent);
+            gateways::export(&list);
+            sleep(EXCHANGE_INTERVAL).await;
+            let is_due = round.is_multiple_of(ANALYSIS_EVERY);
+            if !self.is_detector() {
+                (recent, known, list) = Default::default();
+                self.gateway_facts.lock().clear();
+                // Every node keeps copies of the facts, and its baseline leaves out the time of a fault.
+                let faults = if is_due { self.health.faults().await } else { Vec::new() };
+                faults.iter().filter(|fault| fault.is_open()).for_each(|it| self.record(it));
                 continue;
             }
-            let current = self.health.recent().await;
-            current.anomalies.iter().for_each(|anomaly| self.monitor.counts.record_anomaly(anomaly));
-            for fault in &current.faults {
-                let before = known.faults.iter().find(|it| it.id == fault.id);
+            if is_due {
+                recent = self.health.recent().await;
+                recent.anomalies.iter().for_each(|anomaly| self.monitor.counts.record_anomaly(anomaly));
+            }
+            let (current, listed) = futures::future::join(self.health.faults(), self.monitor.gateways.list()).await;
+            *self.gateway_facts.lock() = gateways::facts(&listed, lacks_gateways(&current, &recent));
+            for fault in &current {
+                let before = known.iter().find(|it: &&Fault| it.id == fault.id);
                 if fault.is_open() || before.is_some_and(Fault::is_open) {
-                    self.monitor.counts.record_fault(fault);
+                    self.record(fault);
                     log_change(before, fault);
                 }
             }
-            known = current;
+            (known, list) = (current, listed);
+        }
+    }
+
+    fn is_detector(&self) -> bool {
+        let own = self.router.shards().node_name();
+        let peers = self.router.shards().health_peers();
+        peers.iter().filter(|(name, can_answer)| **can_answer && **name < own).count() < DETECTORS
+    }
+
+    fn record(&self, fault: &Fault) {
+        if !fault.is_fact() || !fault.journeys.is_empty() {
+            self.monitor.counts.record_fault(fault);
         }
     }
 }
 
+/// Whether the last gateway has gone, and users have found no other way since.
+fn lacks_gateways(faults: &[Fault], recent: &Recent) -> bool {
+    let mut own = faults.iter().filter(|it| it.kind() == Some(FactKind::NoGateway) && it.state != FaultState::Ended);
+    own.any(|fault| recent.longest().is_none_or(|it| !has_succeeded_during(it, fault, Journey::StayingConnected)))
+}
+
 fn log_change(before: Option<&Fault>, fault: &Fault) {
-    let Fault { id, cause, next_step, state, symptoms, .. } = fault;
-    let Some(anomaly) = symptoms.first() else { return };
-    let outcome = anomaly.outcome.name();
+    let Fault { id, cause, next_step, state, fact, .. } = fault;
+    let outcome = fault.symptoms.first().map(|anomaly| anomaly.outcome.name());
     match before {
-        None => tracing::warn!(fault = id, outcome, anomaly = anomaly.to_string(), cause, next_step, "anomaly began"),
-        Some(_) if !fault.is_open() => tracing::info!(fault = id, outcome, users = anomaly.group(), "anomaly ended"),
+        None => tracing::warn!(fault = id, fact, outcome, cause, next_step, "fault began"),
+        Some(_) if !fault.is_open() => tracing::info!(fault = id, fact, outcome, cause, "fault ended"),
         Some(before) if (before.state, &before.cause) != (*state, cause) => {
-            tracing::info!(fault = id, state = state.name(), cause, "anomaly changed");
+            tracing::info!(fault = id, state = state.name(), cause, "fault changed");
         }
         Some(_) => {}
     }
 }
 
-fn export(recent: &Recent) {
-    let open = || recent.faults.iter().filter(|fault| fault.is_open());
+fn export(faults: &[Fault], recent: &Recent) {
+    let active = || faults.iter().filter(|fault| fault.state == FaultState::Active);
     for outcome in Outcome::OF_PAIRINGS.into_iter().chain(Outcome::OF_SESSIONS).chain([Outcome::Other]) {
-        // The alerts of all other outcomes may page.
-        let least = if outcome == Outcome::RenewalStopped { Severity::Notice } else { Severity::Critical };
-        let faults =
-            open().filter(|fault| fault.symptoms.iter().any(|it| it.outcome == outcome && it.severity >= least));
-        ::metrics::gauge!(metrics::ANOMALIES, "outcome" => outcome.name()).set(faults.count() as f64);
+        let has_outcome =
+            |fault: &&Fault| fault.symptoms.iter().any(|it| it.outcome == outcome && it.severity >= Severity::Critical);
+        ::metrics::gauge!(metrics::ANOMALIES, "outcome" => outcome.name())
+            .set(active().filter(has_outcome).count() as f64);
     }
     for severity in Severity::ALL {
-        let count = open().filter(|fault| fault.severity == severity).count();
+        let count = active().filter(|fault| fault.severity == severity).count();
         ::metrics::gauge!(metrics::FAULTS, "severity" => severity.name()).set(count as f64);
+    }
+    for &kind in FactKind::ALL {
+        for pages in [false, true] {
+            let own = active().filter(|it| it.kind() == Some(kind) && (it.severity >= Severity::Critical) == pages);
+            let labels = [("kind", kind.name()), ("critical", if pages { "true" } else { "false" })];
+            ::metrics::gauge!(metrics::FACTS, &labels).set(own.count() as f64);
+        }
     }
     let window = recent.windows().into_iter().find(|it| it.snapshot.window_seconds == WINDOW_SECONDS_DEFAULT);
     let counts = window.map(|it| (Success::new(&it.snapshot), totals(&it.snapshot.groups)));

@@ -43,10 +43,9 @@ impl Diagnoses {
         let symptoms = || recent.faults.iter().filter(|fault| fault.is_open()).flat_map(|fault| &fault.symptoms);
         let matters = |name: &str| name == "browser" || symptoms().any(|it| it.labels.get(name).is_some());
         let details: Labels = details.iter().filter(|(dimension, _)| matters(dimension)).collect();
-        let groups = windows.last().map_or(0, |longest| longest.snapshot.groups.len() as u64);
-        let segments = windows.last().into_iter().flat_map(|longest| &longest.snapshot.segments);
+        let steps = recent.longest().into_iter().flat_map(|longest| &longest.groups).flat_map(|group| &group.steps);
         // With so few attempts there is next to nothing to compute.
-        if sum(segments.map(|segment| segment.attempts())).max(groups) < diagnosis::ATTEMPTS_MIN {
+        if sum(steps.map(|count| count.attempts().max(1))) < diagnosis::ATTEMPTS_MIN {
             return Ok(diagnosis::diagnose_client(&windows, &recent.faults, report, &details));
         }
         // Every client measures a different offset, and a small one does not affect the result.

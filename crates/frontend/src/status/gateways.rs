@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use kindred_core::env::Env;
-use kindred_health::limits::{LABEL_BYTES_MAX, USER_HASHES_MAX};
-use kindred_health::recorder::label;
-use kindred_health::steps::labels::{APP_LABEL_PREFIX, APP_VERSION, APPROVER_PREFIX, GATEWAY, PLATFORM};
+use kindred_health::limits::{FACT_LOG_BYTES_MAX, LABEL_BYTES_MAX, USER_HASHES_MAX};
+
+use kindred_health::steps::labels::{APP_LABEL_PREFIX, APP_VERSION, APPROVER_PREFIX, GATEWAY, PLATFORM, label};
 use kindred_health::steps::{GatewayRefusal, Labels, UserGroup};
 use kindred_wire::gateways::{REPORT_BYTES_MAX, REPORT_ENTRIES_MAX, report_text};
 use kindred_wire::labels::{APP_LABELS_MAX, ClientLabels, STANDARD_LABELS};
@@ -13,7 +13,7 @@ use kindred_wire::pb::status::v1 as pb;
 use prost::Message as _;
 use tonic::{Request, Response, Status};
 
-use crate::health::gateways::Gateways;
+use crate::health::monitor::Monitor;
 use crate::request::reply::invalid;
 use crate::subsystems::Subsystems;
 
@@ -22,12 +22,12 @@ const DIMENSIONS: [&str; 3] = [PLATFORM, APP_VERSION, GATEWAY];
 
 pub(crate) struct GatewaysService {
     env: Env,
-    gateways: Arc<Gateways>,
+    monitor: Arc<Monitor>,
 }
 
 impl GatewaysService {
     pub(crate) fn new(shared: &Subsystems) -> Self {
-        Self { env: shared.env.clone(), gateways: shared.monitor.gateways.clone() }
+        Self { env: shared.env.clone(), monitor: shared.monitor.clone() }
     }
 }
 
@@ -37,17 +37,29 @@ impl pb::gateways_server::Gateways for GatewaysService {
         &self,
         request: Request<pb::ReportGatewayRequest>,
     ) -> Result<Response<pb::ReportGatewayReply>, Status> {
-        let pb::ReportGatewayRequest { report, groups, is_resent } = request.into_inner();
-        let report = checked_report(report.unwrap_or_default())?;
-        self.gateways.receive(report, groups.into_iter().filter_map(checked_group).collect(), is_resent).await;
-        Ok(Response::new(pb::ReportGatewayReply { wall_ms: self.env.clock.wall_ms() }))
+        let pb::ReportGatewayRequest { report, groups, is_resent, facts } = request.into_inner();
+        let is_of_probe = report.is_none() && facts.is_some();
+        let report = if is_of_probe { None } else { Some(checked_report(report.unwrap_or_default())?) };
+        if let Some(log) = facts.map(checked_facts).transpose()? {
+            let now_ms = self.monitor.counts.now_ms();
+            let offset_ms = now_ms.wrapping_sub(log.until_ms).cast_signed();
+            self.monitor.facts.lock().merge(vec![log], offset_ms, now_ms);
+        }
+        if let Some(report) = report {
+            self.monitor
+                .gateways
+                .receive(report, groups.into_iter().filter_map(checked_group).collect(), is_resent)
+                .await;
+        }
+        let gateways = u32::try_from(self.monitor.gateways.live()).unwrap_or(u32::MAX);
+        Ok(Response::new(pb::ReportGatewayReply { wall_ms: self.env.clock.wall_ms(), gateways }))
     }
 
     async fn list_gateways(
         &self,
         _: Request<pb::ListGatewaysRequest>,
     ) -> Result<Response<pb::ListGatewaysReply>, Status> {
-        Ok(Response::new(self.gateways.list().await))
+        Ok(Response::new(self.monitor.gateways.list().await))
     }
 }
 
@@ -70,6 +82,19 @@ fn checked_report(mut report: pb::GatewayReport) -> Result<pb::GatewayReport, St
     Ok(report)
 }
 
+/// The caller is no node, so it has no vote on the cluster and posts no notices.
+fn checked_facts(log: pb::FactLog) -> Result<pb::FactLog, Status> {
+    if log.encoded_len() > FACT_LOG_BYTES_MAX {
+        return Err(invalid("facts").expecting(format!("at most {FACT_LOG_BYTES_MAX} bytes")).into());
+    }
+    let mut log = pb::FactLog { node: String::new(), stop_cause: String::new(), notices: Vec::new(), ..log };
+    for pb::FactEntry { subject, detail, regions, .. } in &mut log.entries {
+        [subject, detail].into_iter().for_each(|text| *text = report_text(text));
+        regions.iter_mut().for_each(|region| *region = label(region));
+    }
+    Ok(log)
+}
+
 /// Keeps only what a gateway can know. With another reason, or with a policy's labels, a loss could page someone or
 /// blame a rollout. The rest is dropped without an error, because it may come from a later release.
 fn checked_group(mut group: pb::UserGroup) -> Option<UserGroup> {
@@ -80,6 +105,7 @@ fn checked_group(mut group: pb::UserGroup) -> Option<UserGroup> {
         count.losses.retain(|loss| GatewayRefusal::from_name(&loss.reason).is_some());
         for loss in &mut count.losses {
             loss.tickets.clear();
+            loss.declined = 0;
             loss.user_hashes.truncate(USER_HASHES_MAX);
         }
     }

@@ -8,13 +8,15 @@ mod lookups;
 use std::sync::Arc;
 
 use kindred_core::env::Env;
+use kindred_core::linking::limits::TEXT_BYTES_MAX;
 use kindred_health::diagnosis::Report;
 use kindred_health::limits::{
     HISTORY_KEPT_SECONDS, LABEL_BYTES_MAX, SHORT_INTERVAL_SECONDS, WINDOW_SECONDS_DEFAULT, WINDOW_SECONDS_MAX,
 };
-use kindred_health::recorder::label;
-use kindred_health::steps::labels::APPROVER_PREFIX;
-use kindred_health::summary::{self, Condition};
+
+use kindred_health::steps::Journey;
+use kindred_health::steps::labels::{APPROVER_PREFIX, label};
+use kindred_health::summary::JourneyState;
 use kindred_wire::convert;
 use kindred_wire::pb::status::v1 as pb;
 use kindred_wire::status::Failure;
@@ -55,25 +57,28 @@ impl pb::status_server::Status for StatusService {
 
     async fn get_summary(&self, _: Request<pb::GetSummaryRequest>) -> RpcResult<pb::GetSummaryReply> {
         let recent = self.health.recent().await;
-        let windows = recent.windows();
-        let regions = self.router.shards().map().regions.len();
-        let summary = summary::summarize_faults(&windows, &recent.faults, regions);
-        let latest = windows.first();
-        let encode = |condition| match condition {
-            Condition::Unknown => pb::Condition::Unspecified,
-            Condition::Operational => pb::Condition::Operational,
-            Condition::Degraded => pb::Condition::Degraded,
-            Condition::Outage => pb::Condition::Outage,
+        let summary = &recent.summary;
+        let condition = |state| match state {
+            JourneyState::Unknown => pb::Condition::Unspecified,
+            JourneyState::Operational => pb::Condition::Operational,
+            JourneyState::Recovering | JourneyState::Degraded => pb::Condition::Degraded,
+            JourneyState::Outage => pb::Condition::Outage,
+        };
+        let of = |journeys: &[Journey]| {
+            let states = summary.journeys.iter().filter(|it| journeys.contains(&it.journey)).map(|it| it.state);
+            condition(states.max().unwrap_or_default()).into()
         };
         Ok(Response::new(pb::GetSummaryReply {
-            condition: encode(summary.condition).into(),
-            linking: encode(summary.linking).into(),
-            history: encode(summary.history).into(),
-            sessions: encode(summary.sessions).into(),
+            condition: condition(summary.state).into(),
+            linking: of(&[Journey::Linking]),
+            history: of(&[Journey::LoadingHistory]),
+            sessions: of(&[Journey::SigningIn, Journey::StayingConnected]),
+            journeys: summary.journeys.iter().copied().map(Into::into).collect(),
+            resolved_ms: summary.resolved_ms.unwrap_or_default(),
             incident_updates: incident_updates(&self.router.shards().registry()),
-            message: summary.message,
-            incidents: latest.iter().flat_map(|it| &it.snapshot.incidents).cloned().map(Into::into).collect(),
-            is_partial: latest.is_none_or(|it| !it.snapshot.nodes_missing.is_empty()),
+            message: summary.message.clone(),
+            incidents: recent.longest().iter().flat_map(|it| &it.incidents).cloned().map(Into::into).collect(),
+            is_partial: recent.longest().is_none_or(|it| !it.nodes_missing.is_empty()),
             server_time_ms: self.env.clock.wall_ms(),
         }))
     }
@@ -111,6 +116,7 @@ impl StatusService {
 pub(crate) struct InspectionService {
     env: Env,
     health: Arc<ClusterHealth>,
+    monitor: Arc<Monitor>,
     lookups: Lookups,
 }
 
@@ -130,6 +136,15 @@ impl pb::inspection_server::Inspection for InspectionService {
         Ok(Response::new(pb::GetHistoryReply { snapshot: Some(snapshot.into()) }))
     }
 
+    async fn post_notice(&self, request: Request<pb::PostNoticeRequest>) -> RpcResult<pb::PostNoticeReply> {
+        let message = request.into_inner().message;
+        if message.trim().is_empty() || message.len() > TEXT_BYTES_MAX || message.contains(char::is_control) {
+            return Err(invalid("message").expecting(format!("one line of 1 to {TEXT_BYTES_MAX} bytes")).into());
+        }
+        self.monitor.facts.lock().own.post_notice(self.monitor.counts.now_ms(), message);
+        Ok(Response::new(pb::PostNoticeReply {}))
+    }
+
     async fn get_pairings(&self, request: Request<pb::GetPairingsRequest>) -> RpcResult<pb::GetPairingsReply> {
         let account = convert::account_id(&request.into_inner().account, "account").map_err(Failure::from)?;
         Ok(Response::new(self.lookups.pairings(&account).await?))
@@ -138,11 +153,16 @@ impl pb::inspection_server::Inspection for InspectionService {
 
 impl InspectionService {
     pub(crate) fn new(shared: &Subsystems) -> Self {
-        Self { env: shared.env.clone(), health: shared.health.clone(), lookups: Lookups::new(shared) }
+        Self {
+            env: shared.env.clone(),
+            health: shared.health.clone(),
+            monitor: shared.monitor.clone(),
+            lookups: Lookups::new(shared),
+        }
     }
 }
 
-/// Sanitizes the report's strings as the recorder does, so that they match its segments.
+/// Sanitizes the report's strings as the recorder does, so that they match its groups.
 fn decode_report(mut request: pb::DiagnoseRequest) -> Result<Report, Failure> {
     pb::Stage::try_from(request.stage).map_err(|_| invalid("stage"))?;
     for (field, text) in [

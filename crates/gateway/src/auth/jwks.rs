@@ -10,6 +10,7 @@ use http::header::ACCEPT;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use http_body_util::{BodyExt as _, Limited};
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey};
+use kindred_health::facts::FactKind;
 use kindred_wire::net::BoxError;
 use kindred_wire::tls::TlsFailure;
 use parking_lot::Mutex;
@@ -87,6 +88,8 @@ pub(crate) struct KeyCache {
     keys: Mutex<Option<(Vec<Key>, Instant)>>,
     /// When an unknown key last caused a load. Locked during that load, so that concurrent callers wait for it.
     reloaded_at: tokio::sync::Mutex<Option<Instant>>,
+    /// Why the last load failed, and whether a login has needed a key since.
+    failure: Mutex<Option<(String, bool)>>,
 }
 
 impl KeyCache {
@@ -99,7 +102,13 @@ impl KeyCache {
         };
         let is_https = matches!(&source.0, Location::Url(url) if url.scheme_str() == Some("https"));
         let http = client(is_https).map_err(failed)?;
-        Ok(Arc::new(Self { source: source.clone(), http, keys: Mutex::new(keys), reloaded_at: Default::default() }))
+        Ok(Arc::new(Self {
+            source: source.clone(),
+            http,
+            keys: Mutex::new(keys),
+            reloaded_at: Default::default(),
+            failure: Mutex::default(),
+        }))
     }
 
     /// The keys that may have signed a JWT with this header; `None` if the provider's keys are unavailable.
@@ -109,7 +118,14 @@ impl KeyCache {
         }
         // A task of its own, so that a caller who disconnects does not use up the reload.
         let _ = tokio::spawn(self.clone().reload_if_due()).await;
+        self.failure.lock().iter_mut().for_each(|(_, lacks_key)| *lacks_key = true);
         self.cached(id, algorithm)
+    }
+
+    pub(super) fn problem(&self) -> Option<(FactKind, String)> {
+        let (cause, lacks_key) = self.failure.lock().clone()?;
+        let has_keys = self.keys.lock().as_ref().is_some_and(|(_, loaded_at)| loaded_at.elapsed() < AGE_MAX);
+        Some((if has_keys && !lacks_key { FactKind::LoginKeysStale } else { FactKind::NoLoginKeys }, cause))
     }
 
     fn cached(&self, id: Option<&str>, algorithm: Algorithm) -> Option<Vec<DecodingKey>> {
@@ -150,10 +166,14 @@ impl KeyCache {
         let is_ok = result.is_ok();
         metrics::counter!(crate::metrics::JWKS_LOADS, "outcome" => if is_ok { "ok" } else { "failed" }).increment(1);
         match result {
-            Ok(keys) => *self.keys.lock() = Some((keys, Instant::now())),
+            Ok(keys) => {
+                *self.keys.lock() = Some((keys, Instant::now()));
+                *self.failure.lock() = None;
+            }
             Err(error) => {
                 let error = describe(&*error);
                 tracing::warn!(jwks = %self.source, %error, "cannot load the identity provider's keys");
+                self.failure.lock().get_or_insert_default().0 = error;
             }
         }
         let age = self.keys.lock().as_ref().map_or(AGE_MAX, |(_, loaded_at)| loaded_at.elapsed());

@@ -103,6 +103,10 @@ impl Owners {
         })
     }
 
+    pub(crate) fn key_problem(&self) -> Option<(kindred_health::facts::FactKind, String)> {
+        if let Self::Verified(_, keys) = self { keys.problem() } else { None }
+    }
+
     /// Keeps the provider's keys current until dropped.
     pub(crate) async fn refresh_keys(&self) {
         if let Self::Verified(_, keys) = self {

@@ -18,6 +18,7 @@ use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use http::uri::PathAndQuery;
 use kindred_admission::{CREDIT_METADATA, Credit, Scope, WaitingRoom};
+use kindred_health::facts::FactKind;
 use kindred_health::steps::GatewayRefusal;
 use kindred_wire::net::{Net, channel};
 use kindred_wire::nonce;
@@ -52,6 +53,8 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(20);
 const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
+/// A health check that takes this long shows a delay that users notice.
+const HEALTH_SLOW: Duration = Duration::from_secs(1);
 /// A node that is degraded for this long while another one serves counts as cut off from its peers. The checks of two
 /// nodes are not simultaneous, so they differ briefly during an election, and when a shard loses its quorum.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(2);
@@ -75,6 +78,8 @@ struct Node {
     is_serving: Mutex<Option<bool>>,
     /// Whether the last health check found that the node answers, but lacks a shard.
     is_degraded: AtomicBool,
+    /// Whether the last health check was slow.
+    is_slow: AtomicBool,
     urgent_net: Arc<MonitoredNet>,
     other_net: Arc<MonitoredNet>,
     /// A busy node reads the connections that have carried an urgent call before the others.
@@ -241,7 +246,10 @@ impl Cluster {
         let mut suspected_since: Option<Instant> = None;
         loop {
             if let Some(connection) = node.urgent_connections.connection() {
-                let (result, is_degraded) = match check_service(&connection, "").await {
+                let started = Instant::now();
+                let checked = check_service(&connection, "").await;
+                node.is_slow.store(started.elapsed() >= HEALTH_SLOW, Ordering::Relaxed);
+                let (result, is_degraded) = match checked {
                     Ok(true) => (Ok(()), false),
                     Ok(false) => {
                         let is_degraded = check_service(&connection, ALLOW_DEGRADED).await.unwrap_or(false);
@@ -267,6 +275,15 @@ impl Cluster {
         self.net.unready_reason().is_none() && self.nodes.borrow().iter().any(|node| node.can_answer())
     }
 
+    /// What is wrong with the way to the nodes.
+    pub(crate) fn problem(&self) -> Option<(FactKind, String)> {
+        if !self.can_answer() {
+            return Some((FactKind::GatewayCutOff, self.net.unready_reason().unwrap_or_default()));
+        }
+        let best = self.best_first().into_iter().next().filter(|node| node.is_slow.load(Ordering::Relaxed))?;
+        Some((FactKind::GatewaySlow, format!("{} takes over {} s", best.address, HEALTH_SLOW.as_secs())))
+    }
+
     pub(crate) fn unready_reasons(&self) -> Vec<String> {
         let none = "no node is serving; check the cluster, its addresses and the gateway's certificate";
         let none = (!self.nodes.borrow().iter().any(|node| node.is_serving())).then(|| none.to_owned());
@@ -285,6 +302,7 @@ impl Node {
             address: address.to_owned(),
             is_serving: Mutex::new(None),
             is_degraded: AtomicBool::new(false),
+            is_slow: AtomicBool::new(false),
             urgent_net: urgent_net.clone(),
             other_net: other_net.clone(),
             urgent_connections: Pool::new(urgent_net.clone(), address, quarter),

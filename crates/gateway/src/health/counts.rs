@@ -7,7 +7,7 @@ use http::HeaderMap;
 use kindred_core::env::Env;
 use kindred_core::id::SessionId;
 use kindred_health::limits::RETRY_GRACE_MS;
-use kindred_health::steps::{Attempt, GatewayRefusal, GroupTable, Step, StepResult, UserGroup};
+use kindred_health::steps::{Attempt, GatewayRefusal, GroupTable, LossReason, Step, StepResult, UserGroup};
 use kindred_wire::gateways::report_text;
 use kindred_wire::pb::status::v1::GatewayRefusalCount;
 use parking_lot::Mutex;
@@ -86,7 +86,7 @@ impl Counts {
     pub(crate) fn refusal(&self, user: User<'_>, step: Option<Step>, refused: &Refused) {
         let is_loss = self.totals.lock().entry(refused.reason).or_default().add(refused, self.env.clock.monotonic_ms());
         if let Some(step) = step.filter(|_| is_loss) {
-            self.record(user, step, StepResult::Lost(refused.reason.name()));
+            self.record(user, step, StepResult::Lost(LossReason::Gateway(refused.reason)));
         }
     }
 
@@ -100,7 +100,7 @@ impl Counts {
         match self.add_call(session, |calls| if is_poll { &mut calls.polls } else { &mut calls.watches }) {
             1 => self.record(user, Step::Connect, StepResult::Succeeded(None)),
             REPEATS_MIN.. if !is_poll => {
-                self.record(user, Step::Connect, StepResult::Lost(GatewayRefusal::Reconnects.name()))
+                self.record(user, Step::Connect, StepResult::Lost(LossReason::Gateway(GatewayRefusal::Reconnects)))
             }
             _ => {}
         }
@@ -116,7 +116,7 @@ impl Counts {
     /// Follows a renewal, whose success the node has counted.
     pub(crate) fn renewal(&self, user: User<'_>, session: SessionId) {
         if self.add_call(session, |calls| &mut calls.renewals) >= RENEWALS_MIN {
-            self.record(user, Step::Connect, StepResult::Lost(GatewayRefusal::Renewals.name()));
+            self.record(user, Step::Connect, StepResult::Lost(LossReason::Gateway(GatewayRefusal::Renewals)));
         }
     }
 

@@ -3,28 +3,59 @@
 //! **Invariant:** a batch of counts keeps its number and its contents until a node has answered, so the nodes can
 //! recognize a repeat. Later counts wait in their bounded table.
 
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
+
+use kindred_health::facts::Log;
 
 use kindred_wire::calls::REQUEST_BYTES_MAX;
 use kindred_wire::gateways::{REPORT_BYTES_MAX, REPORT_INTERVAL_MS, clock_offset_ms, report_text};
 use kindred_wire::pb::status::v1 as pb;
 use kindred_wire::pb::status::v1::gateways_client::GatewaysClient;
 use kindred_wire::resend::resend_if_unsent;
+use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::settings;
+use super::{facts, settings};
 use crate::{ServerTls, State};
 
 /// Time for one node to answer, and the most by which the last report delays a stop.
 const TIMEOUT: Duration = Duration::from_secs(3);
-const BATCH_BYTES_MAX: usize = REQUEST_BYTES_MAX - 2 * REPORT_BYTES_MAX;
+const BATCH_BYTES_MAX: usize = REQUEST_BYTES_MAX - 2 * REPORT_BYTES_MAX - kindred_health::limits::FACT_LOG_BYTES_MAX;
+const OBSERVATION_INTERVAL: Duration = Duration::from_millis(500);
+
+/// It is kept apart from the reporter, which waits for nodes that may not answer.
+struct Observer<'a> {
+    state: &'a State,
+    log: Mutex<Log>,
+    /// The live gateways, according to the last node that answered.
+    gateways: AtomicU32,
+}
+
+impl Observer<'_> {
+    fn observe(&self) {
+        let present = facts::observe(self.state, self.gateways.load(Ordering::Relaxed));
+        // The node converts the times to its own clock.
+        self.log.lock().observe(self.state.env.clock.monotonic_ms() + 1, &present);
+    }
+
+    async fn repeat(&self) {
+        loop {
+            self.observe();
+            sleep(OBSERVATION_INTERVAL).await;
+        }
+    }
+}
 
 struct Reporter<'a> {
     state: &'a State,
+    observer: &'a Observer<'a>,
+    /// The time of the log that a node last took.
+    facts_sent_ms: u64,
     started_ms: u64,
     /// The fields that last from one report to the next.
     report: pb::GatewayReport,
@@ -40,18 +71,21 @@ enum Delivery {
 }
 
 pub(crate) async fn run(state: &State, stop: &CancellationToken) {
-    let mut reporter = Reporter::new(state);
-    stop.run_until_cancelled(reporter.repeat()).await;
+    let instance = u64::from_be_bytes(state.env.random());
+    let observer = Observer { state, log: Mutex::new(Log::new(instance)), gateways: AtomicU32::new(0) };
+    let mut reporter = Reporter::new(&observer, instance);
+    stop.run_until_cancelled(futures::future::join(observer.repeat(), reporter.repeat())).await;
     reporter.report.stopped_ms = state.env.clock.wall_ms();
     _ = timeout(TIMEOUT, reporter.flush()).await;
 }
 
 impl<'a> Reporter<'a> {
-    fn new(state: &'a State) -> Self {
+    fn new(observer: &'a Observer<'a>, instance: u64) -> Self {
+        let state = observer.state;
         let State { config, env, .. } = state;
         let report = pb::GatewayReport {
             name: config.name.as_str().to_owned(),
-            instance: u64::from_be_bytes(env.random()),
+            instance,
             batch: 1,
             release: report_text(&config.release),
             region: report_text(&config.home_region),
@@ -59,7 +93,15 @@ impl<'a> Reporter<'a> {
             settings: settings::shared(config),
             ..Default::default()
         };
-        Self { state, started_ms: env.clock.monotonic_ms(), report, unsent: Vec::new(), is_resent: false }
+        Self {
+            state,
+            observer,
+            facts_sent_ms: 0,
+            started_ms: env.clock.monotonic_ms(),
+            report,
+            unsent: Vec::new(),
+            is_resent: false,
+        }
     }
 
     async fn repeat(&mut self) {
@@ -99,7 +141,10 @@ impl<'a> Reporter<'a> {
         let State { cluster, env, .. } = self.state;
         let mut delivery = Delivery::Unanswered;
         for connection in cluster.connections() {
+            self.observer.observe();
+            let facts = self.observer.log.lock().news(self.facts_sent_ms);
             let request = pb::ReportGatewayRequest {
+                facts,
                 report: Some(self.next_report()),
                 groups: self.unsent[..length].to_vec(),
                 is_resent: std::mem::replace(&mut self.is_resent, true),
@@ -109,6 +154,8 @@ impl<'a> Reporter<'a> {
                 Ok(reply) => {
                     let node_ahead_ms = clock_offset_ms(reply.wall_ms, sent_ms, env.clock.wall_ms());
                     self.report.clock_offset_ms = node_ahead_ms.saturating_neg();
+                    self.observer.gateways.store(reply.gateways, Ordering::Relaxed);
+                    self.facts_sent_ms = request.facts.map_or(self.facts_sent_ms, |log| log.until_ms);
                     return Delivery::Answered;
                 }
                 Err(status) if status.code() == Code::InvalidArgument => {

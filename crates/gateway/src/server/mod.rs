@@ -24,8 +24,9 @@ use crate::{State, metrics};
 /// reconnections, and a client repeats a dropped SYN only after a second or more.
 const BACKLOG: i32 = 4_096;
 
-/// Logs the first of each series of failed accepts.
+/// Records failed accepts, and logs the first of each series.
 struct LoggingListener {
+    state: Arc<State>,
     listener: TcpListener,
     is_failing: bool,
 }
@@ -36,8 +37,11 @@ impl Accept for LoggingListener {
     async fn next_connection(&mut self) -> io::Result<Self::Connection> {
         let accepted = self.listener.accept().await;
         let was_failing = std::mem::replace(&mut self.is_failing, accepted.is_err());
-        if let (Err(error), false) = (&accepted, was_failing) {
-            tracing::warn!(%error, "cannot accept connections; check the limit on open files");
+        if let Err(error) = &accepted {
+            self.state.accept_failure.record(self.state.env.clock.monotonic_ms(), error.to_string());
+            if !was_failing {
+                tracing::warn!(%error, "cannot accept connections; check the limit on open files");
+            }
         }
         accepted
     }
@@ -50,13 +54,18 @@ pub(crate) async fn run(
     shutdown: impl Future<Output = ()>,
 ) {
     let _ = socket2::SockRef::from(&listener).listen(BACKLOG);
-    let listener = state.quotas.budget.pace(LoggingListener { listener, is_failing: false });
+    let listener = state.quotas.budget.pace(LoggingListener { state: state.clone(), listener, is_failing: false });
     let server = Server::new(state.clone(), routes);
     let mut connections = accept_until(listener, shutdown, |_, (stream, address), connections| {
         let peer = Peer::new(address.ip(), &state.config.trusted_proxies);
         match admit(&state.quotas, peer) {
             Ok((permit, claim)) => _ = connections.spawn(server.clone().serve(stream, peer, permit, claim)),
-            Err(exceeded) => state.counts.connection_refusal(peer.address, Some(Step::Open), &exceeded.refused()),
+            Err(exceeded) => {
+                if exceeded == Exceeded::Total {
+                    state.accept_failure.record(state.env.clock.monotonic_ms(), "it is at its limit".to_owned());
+                }
+                state.counts.connection_refusal(peer.address, Some(Step::Open), &exceeded.refused());
+            }
         }
     })
     .await;

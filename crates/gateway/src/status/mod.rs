@@ -12,6 +12,8 @@ use futures::StreamExt as _;
 use http::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE};
 use http::request::Parts;
 use http::{Method, StatusCode};
+use kindred_health::steps::Journey;
+use kindred_health::summary::{JourneyState, JourneyStatus};
 use kindred_wire::pb::status::v1::{Condition, GetSummaryReply};
 use kindred_wire::reason::Reason;
 use serde_json::{Value, json};
@@ -85,7 +87,20 @@ impl Summary {
             Err(_) if reason == Some(Reason::ShardUnavailable) => (Answer::Unreachable, UNREACHABLE),
             Err(_) => (Answer::Refused, REFUSED),
         };
-        Self { reply: GetSummaryReply { message: message.to_owned(), is_partial: true, ..Default::default() }, answer }
+        let mut reply = GetSummaryReply { message: message.to_owned(), is_partial: true, ..Default::default() };
+        if answer == Answer::Unreachable {
+            [reply.linking, reply.history, reply.sessions] = [Condition::Outage.into(); 3];
+            reply.journeys =
+                Journey::ALL.map(|journey| JourneyStatus { journey, state: JourneyState::Outage }.into()).into();
+        }
+        Self { reply, answer }
+    }
+
+    fn journeys(&self) -> [(Journey, JourneyState); 4] {
+        let known = kindred_health::proto::decode_statuses(&self.reply.journeys);
+        Journey::ALL.map(|journey| {
+            (journey, known.iter().find(|it| it.journey == journey).map(|it| it.state).unwrap_or_default())
+        })
     }
 
     fn to_json(&self) -> Value {
@@ -101,6 +116,8 @@ impl Summary {
             "linking": name(reply.linking()),
             "history": name(reply.history()),
             "sessions": name(reply.sessions()),
+            "journeys": self.journeys().into_iter().map(|(journey, state)| (journey.name(), json!(state))).collect::<Value>(),
+            "resolved_ms": Some(reply.resolved_ms).filter(|ms| *ms > 0),
             "incidents": incidents.collect::<Value>(),
             "incident_updates": updates.collect::<Value>(),
             "is_partial": reply.is_partial,

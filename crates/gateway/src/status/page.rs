@@ -7,14 +7,15 @@ use bytes::Bytes;
 use html_escape::encode_text as escape;
 use http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE};
 use kindred_core::env::Env;
+use kindred_health::summary::JourneyState;
 use kindred_wire::pb::status::v1::{Condition, GetSummaryReply};
 use tokio::sync::Mutex;
 
-use super::{Answer, Summary, name};
+use super::{Answer, Summary};
 use crate::links::content_security_policy;
 
 const STYLE: &str = include_str!("page.css");
-const CACHED_MS: u64 = 5_000;
+const CACHED_MS: u64 = 1_000;
 /// How long the last known incidents are shown while the cluster does not answer.
 const INCIDENTS_KEPT_MS: u64 = 3_600_000;
 /// The end of the year 9999, after which a time cannot be formatted.
@@ -58,11 +59,15 @@ impl Cache {
             self.incidents_html = incidents(reply);
             self.incidents_expire_ms = now_ms + INCIDENTS_KEPT_MS;
         }
+        let journeys = summary.journeys();
+        let states = journeys.map(|(_, state)| state);
         let (headline, advice) = match (summary.answer, reply.condition()) {
             (Answer::Unreachable, _) => ("The service cannot be reached", ADVICE),
             (Answer::Refused, _) => ("The status is not known", ""),
-            (_, Condition::Unspecified) => ("No known problems", ""),
-            (_, Condition::Operational) => ("Everything is working", ""),
+            _ if reply.resolved_ms > 0 && reply.incidents.is_empty() => ("The problem is resolved", ""),
+            (_, Condition::Operational) if states == [JourneyState::Operational; 4] => ("Everything is working", ""),
+            (_, Condition::Unspecified | Condition::Operational) => ("No known problems", ""),
+            _ if states.iter().max() == Some(&JourneyState::Recovering) => ("The service is recovering", ""),
             (_, Condition::Degraded) => ("Some users have problems", ADVICE),
             (_, Condition::Outage) => ("There is an outage", ADVICE),
         };
@@ -73,9 +78,7 @@ impl Cache {
             condition = summary.name(),
             headline = headline,
             message = escape(&reply.message),
-            linking = part(reply.linking()),
-            history = part(reply.history()),
-            sessions = part(reply.sessions()),
+            journeys = journeys.map(|(journey, state)| row(journey.title(), state)).concat(),
             incidents = self.incidents_html,
             advice = advice,
             checked = time(wall_ms),
@@ -83,14 +86,14 @@ impl Cache {
     }
 }
 
-fn part(condition: Condition) -> String {
-    let text = match condition {
-        Condition::Unspecified => "No data",
-        Condition::Operational => "Working",
-        Condition::Degraded => "Some problems",
-        Condition::Outage => "Outage",
+fn row(title: &str, state: JourneyState) -> String {
+    let class = match state {
+        JourneyState::Unknown => "unknown",
+        JourneyState::Operational => "operational",
+        JourneyState::Recovering | JourneyState::Degraded => "degraded",
+        JourneyState::Outage => "outage",
     };
-    format!(r#"<dd class="{}">{text}</dd>"#, name(condition))
+    format!(r#"<div><dt>{title}</dt><dd class="{class}">{}</dd></div>"#, state.title())
 }
 
 fn incidents(reply: &GetSummaryReply) -> String {

@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use crate::diagnosis::Cause;
-use crate::recorder::{OTHER, UNKNOWN};
-use crate::steps::labels::{self, APP_LABEL_PREFIX, APPROVER_PREFIX};
+
+use crate::steps::labels::{self, APP_LABEL_PREFIX, APPROVER_PREFIX, OTHER, UNKNOWN};
 use crate::steps::{Labels, UserGroup};
 
 /// In the order in which they give a group its cause. The apps' most common labels follow.
@@ -207,7 +207,7 @@ impl Names {
     /// The group of the users who have these labels.
     pub(crate) fn key(&self, labels: &Labels) -> Group {
         let mut key = Group::default();
-        for (dimension, value) in labels.iter() {
+        for (dimension, value) in labels.iter().filter(|label| *label != (labels::COHORT, labels::CONTROL)) {
             if let Some(index) = self.dimensions.iter().position(|known| known == dimension) {
                 key.0[index] = self.number(value);
             }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::latency;
 use crate::outcome::Outcome;
-use crate::steps::{GatewayRefusal, Loss, Step, StepCount, TOO_SLOW};
+use crate::steps::{GatewayRefusal, Loss, LossReason, Step, StepCount};
 
 /// The reason of a [`Kind::Slow`] anomaly.
 pub(crate) const SLOW: &str = "SLOW";
@@ -66,7 +66,7 @@ impl Measure {
         match (&self.kind, self.step.outcome(reason)) {
             (Kind::Slow(_), _) => 0.3,
             (Kind::Reported, _) => 0.2,
-            _ if reason == TOO_SLOW => 0.2,
+            _ if reason == LossReason::TooSlow.name() => 0.2,
             _ if GatewayRefusal::from_name(reason).is_some() => 0.1,
             (_, Outcome::LinkFailed) if crate::diagnosis::is_users_error(reason) => 0.1,
             (_, Outcome::RenewalRefused | Outcome::Other) => 0.1,
@@ -84,6 +84,8 @@ fn durations<'a>(counts: impl Iterator<Item = &'a StepCount>) -> Vec<u64> {
 /// A success is slow if it takes several times as long as usual, and so long that a user notices.
 fn slow(step: Step, now: &[u64], past: &[u64]) -> Option<Kind> {
     let noticeable_ms = match step {
+        // Its duration is that of the whole pairing.
+        Step::Link => return None,
         Step::Scan => 30_000,
         Step::Answer | Step::History => 8_000,
         _ => 2_000,

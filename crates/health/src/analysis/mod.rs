@@ -9,12 +9,12 @@ pub(crate) mod weights;
 
 use std::sync::OnceLock;
 
-use self::group::{Group, HOME_REGION, Names, POLICY, REGION};
+use self::group::{Group, Names, POLICY};
 use self::measure::Measure;
 use self::regression::{Excess, Regression};
 use self::sample::{Sample, Suspect};
 use self::weights::Weights;
-use crate::diagnosis::is_server_error;
+
 use crate::outcome::sum;
 use crate::snapshot::Snapshot;
 use crate::steps::{GatewayRefusal, Journey, Loss, Step, StepCount, UserGroup, labels};
@@ -39,11 +39,8 @@ const DRIFT_SHARE: f64 = 0.15;
 const RECOVERY_GAIN_MIN: f64 = 5.0;
 /// The share of its excess that may remain when a fault has ended.
 const RECOVERY_REST_MAX: f64 = 0.3;
-/// The preference for a region that has a shard without a leader, and for the gateway that refuses, as a
-/// log-likelihood.
+/// The preference for the gateway that refuses, as a log-likelihood.
 const LIKELY_BONUS: f64 = 3.0;
-/// Such a region is the only suspect if it has this share of the servers' errors.
-const LEADERLESS_SHARE: f64 = 0.9;
 
 /// A source with this many failures, and this share of all attempts, is so much of the service that it is not ignored.
 const DOMINANT_FAILURES_MIN: f64 = 8.0;
@@ -52,8 +49,7 @@ const DOMINANT_SHARE: f64 = 1.0 / 3.0;
 /// A snapshot and its models, which are fitted on first use.
 pub struct Analysis {
     pub snapshot: Snapshot,
-    /// See [`crate::history::History::hourly_renewals`]. 0 if unknown.
-    pub(crate) hourly_renewals: u64,
+
     pub(crate) names: Names,
     /// The key of each of the snapshot's groups, of its baseline's groups and of its baseline's label totals.
     keys: [Vec<Group>; 3],
@@ -94,8 +90,7 @@ impl Default for Analysis {
 }
 
 impl Analysis {
-    pub fn new(mut snapshot: Snapshot) -> Self {
-        crate::legacy::add_steps(&mut snapshot);
+    pub fn new(snapshot: Snapshot) -> Self {
         let names = Names::new(&snapshot.groups);
         let lists = [&snapshot.groups, &snapshot.baseline.groups, &snapshot.baseline.label_totals];
         let keys = lists.map(|groups| groups.iter().map(|group| names.key(&group.labels)).collect());
@@ -104,13 +99,7 @@ impl Analysis {
             Measure::of_step(*step, now, past)
         });
         let models = measures.map(|measure| (measure, OnceLock::new())).collect();
-        Self { snapshot, hourly_renewals: 0, names, keys, models }
-    }
-
-    /// Adds the renewals that all nodes have counted in the last hour.
-    #[must_use]
-    pub fn with_hourly_renewals(self, hourly_renewals: u64) -> Self {
-        Self { hourly_renewals, ..self }
+        Self { snapshot, names, keys, models }
     }
 
     /// The models of the selected measures, without the failures of the busiest address.
@@ -138,7 +127,7 @@ impl Analysis {
     }
 
     pub(crate) fn links(&self) -> u64 {
-        sum(self.snapshot.finest_segments().iter().map(|segment| segment.linked))
+        self.snapshot.succeeded(Step::Link)
     }
 
     /// If only a sample of the users have details, that sample is used only where a detail explains a fault.
@@ -192,20 +181,10 @@ impl Analysis {
         let policies = sample.cells.iter().filter_map(|cell| cell.key.get(POLICY));
         let mut suspects = sample.suspects(policies.min_by_key(|name| self.names.text(*name).parse::<u64>().ok()));
         let reason = sample.top_reason(|_| true);
-        let is_leaderless = |group: &Group| {
-            let is_region = group.rank() == 1 && matches!(group.dimension(), Some(REGION | HOME_REGION));
-            is_region && self.snapshot.unavailable_regions.iter().any(|region| region == self.names.label(group).1)
-        };
-        // A lost region's users fail over to servers that had no successes yet, and which would therefore fit better.
-        let failures_min = LEADERLESS_SHARE * sample.tally(|_| true).failures;
-        let explains = |it: &Group| is_leaderless(it) && sample.tally(|key| it.contains(key)).failures >= failures_min;
-        if is_server_error(reason) && suspects.iter().any(|suspect| explains(&suspect.group)) {
-            suspects.retain(|suspect| is_leaderless(&suspect.group));
-        }
         let is_by_gateway = GatewayRefusal::from_name(reason).is_some_and(|it| it != GatewayRefusal::NoCredit);
         for suspect in suspects.iter_mut().filter(|suspect| suspect.group.rank() == 1) {
             let (dimension, _) = self.names.label(&suspect.group);
-            if is_leaderless(&suspect.group) || (is_by_gateway && dimension.ends_with(labels::GATEWAY)) {
+            if is_by_gateway && dimension.ends_with(labels::GATEWAY) {
                 suspect.penalty -= LIKELY_BONUS;
             }
         }

@@ -2,24 +2,22 @@
 //!
 //! docs/design/health.md explains the method.
 
-mod circumstances;
 mod rates;
-mod scanners;
+
 pub(crate) mod sign_outs;
-mod traffic;
+mod streaks;
+mod unscanned;
 mod wording;
 
-use self::circumstances::Circumstances;
 use crate::analysis::{ALL, Analysis};
 use crate::faults::{Difference, Severity};
 use crate::limits::SHORT_INTERVAL_SECONDS;
 use crate::snapshot::Anomaly;
-use crate::steps::labels::{self, APPROVER_PREFIX};
-use crate::steps::{Labels, Loss, Step};
+use crate::steps::labels::APPROVER_PREFIX;
+use crate::steps::{Labels, Loss, LossReason, Step};
 
 /// The log-likelihood that a group's fault must add. Hundreds of groups are tested every minute.
 pub(crate) const GAIN_MIN: f64 = 14.0;
-const GATEWAY_MISSING: &str = "GATEWAY_MISSING";
 
 /// An anomaly, with what the record of its fault needs.
 #[derive(Clone, Debug, Default)]
@@ -29,21 +27,9 @@ pub struct Finding {
     /// The sum of its losses. `first_ms` is the estimated start of the fault.
     pub(crate) losses: Loss,
     pub(crate) differences: Vec<Difference>,
-    pub(crate) circumstances: Circumstances,
+
     /// The shortest window that shows it.
     pub(crate) window_seconds: u32,
-}
-
-impl Finding {
-    /// A gateway has stopped reporting without a clean stop.
-    pub fn missing_gateway(name: &str) -> Self {
-        Anomaly::new(Step::Unknown, GATEWAY_MISSING, Labels::from_iter([(labels::GATEWAY, name)])).into()
-    }
-
-    /// Like [`Self::missing_gateway`], if the last certificate that it reported has expired.
-    pub fn expired_gateway(name: &str) -> Self {
-        Self { circumstances: Circumstances::expired_certificate(), ..Self::missing_gateway(name) }
-    }
 }
 
 impl From<Anomaly> for Finding {
@@ -52,31 +38,22 @@ impl From<Anomaly> for Finding {
     }
 }
 
-/// The anomalies of [`find`].
-pub fn detect(windows: &[&Analysis]) -> Vec<Anomaly> {
-    find(windows).into_iter().map(|finding| finding.anomaly).collect()
-}
-
 /// Finds the anomalies of the present from `windows`, shortest first. A long window shows a small fault, and a shorter
 /// one shows that a fault has begun or ended.
 pub fn find(windows: &[&Analysis]) -> Vec<Finding> {
     let mut found = Vec::<Finding>::new();
+    let Some(longest) = windows.last() else { return found };
     for (index, window) in windows.iter().enumerate() {
         let window_seconds = window.snapshot.window_seconds;
         if window_seconds <= SHORT_INTERVAL_SECONDS && windows.len() > 1 {
             continue;
         }
         let shorter = &windows[..index];
-        let mut findings = rates::find(window, shorter);
+        let mut findings = streaks::find(window, longest);
+        findings.extend(rates::find(window, shorter));
         findings.extend(sign_outs::find(window, shorter));
-        findings.extend(traffic::stopped_renewals(&window.snapshot));
-        // Users who are refused a code or a scan are missing for a known reason.
-        if !found.iter().chain(&findings).any(|it| matches!(it.anomaly.step, Step::SignIn | Step::Open | Step::Scan)) {
-            let missing = windows.get(index + 1).and_then(|longer| traffic::missing_scans(window, longer));
-            // The scans of a release also stop when a broken one replaces it.
-            let is_of_release = missing.as_ref().is_some_and(|it| it.anomaly.dimension == labels::APPROVER_APP_VERSION);
-            let gain_min = if is_of_release { traffic::FALL_GAIN_MIN } else { GAIN_MIN };
-            findings.extend(scanners::idle_release(window, shorter, gain_min).or(missing));
+        if index + 1 == windows.len() {
+            findings.extend(unscanned::find(&window.snapshot));
         }
         for mut finding in findings {
             finding.window_seconds = window_seconds;
@@ -85,9 +62,6 @@ pub fn find(windows: &[&Analysis]) -> Vec<Finding> {
             finding.anomaly.last_seen_ms = window.snapshot.taken_at_ms;
             add(&mut found, finding);
         }
-    }
-    if let Some(longest) = windows.last() {
-        found.iter_mut().for_each(|finding| finding.circumstances = Circumstances::new(finding, &longest.snapshot));
     }
     found.sort_by_key(|finding| (finding.anomaly.outcome, std::cmp::Reverse(finding.anomaly.count)));
     found
@@ -107,9 +81,10 @@ fn add(found: &mut Vec<Finding>, new: Finding) {
     let Some(known) = found.iter_mut().find(is_same) else { return found.push(new) };
     // A longer window is better only if it has more of the fault. Otherwise it adds just the healthy time before it.
     let excess = |it: &Finding| it.anomaly.count.saturating_sub(it.anomaly.expected) as f64;
+    known.anomaly.severity = known.anomaly.severity.max(new.anomaly.severity);
     let is_larger = excess(&new) > 1.25 * excess(known) && new.anomaly.is_named() >= known.anomaly.is_named();
     if new.anomaly.names(&known.anomaly) || (is_larger && new.anomaly.directness() >= known.anomaly.directness()) {
-        let severity = known.anomaly.severity.max(new.anomaly.severity);
+        let severity = known.anomaly.severity;
         *known = Finding { window_seconds: known.window_seconds, anomaly: Anomaly { severity, ..new.anomaly }, ..new };
     }
 }
@@ -140,15 +115,6 @@ impl Anomaly {
         self.dimension != ALL
     }
 
-    pub(crate) fn is_of_missing_gateway(&self) -> bool {
-        self.reason == GATEWAY_MISSING
-    }
-
-    /// Whether it is about the number of scans.
-    pub(crate) fn is_of_scans(&self) -> bool {
-        [traffic::NOT_SCANNED, traffic::NO_TRAFFIC].contains(&self.reason.as_str())
-    }
-
     /// Whether this one names the group of what `other` sees only in the whole service.
     pub(crate) fn names(&self, other: &Self) -> bool {
         self.is_named() && !other.is_named() && (self.step, &self.reason) == (other.step, &other.reason)
@@ -168,9 +134,9 @@ impl Anomaly {
     pub(crate) fn directness(&self) -> u8 {
         use crate::analysis::measure::{REPORTED, SLOW};
         match self.reason.as_str() {
-            REPORTED | traffic::NO_TRAFFIC | "" => 0,
+            REPORTED | unscanned::NOT_SCANNED => 0,
             SLOW => 1,
-            GATEWAY_MISSING | crate::steps::REPEATED_LINK => 4,
+            reason if reason == LossReason::RepeatedLink.name() => 4,
             _ if matches!(
                 self.step,
                 Step::Answer | Step::HistoryStart | Step::History | Step::SignOut | Step::Connect

@@ -7,9 +7,9 @@ use super::{Finding, GAIN_MIN};
 use crate::analysis::{Analysis, has_subsided, poisson_gain};
 use crate::faults::{Difference, Severity};
 use crate::outcome::sum;
-use crate::recorder::{OPERATOR, OTHER, UNKNOWN};
-use crate::snapshot::{Anomaly, Segment, SessionCount, SessionEvent};
-use crate::steps::labels::{self, APP_VERSION, APPROVER_PREFIX, PLATFORM};
+
+use crate::snapshot::Anomaly;
+use crate::steps::labels::{self, APP_VERSION, APPROVER_PREFIX, OPERATOR, OTHER, PLATFORM, UNKNOWN};
 use crate::steps::{Labels, Loss, Step, UserGroup};
 
 /// Fewest users in a wave.
@@ -24,6 +24,8 @@ const UNFAMILIAR_SHARE: f64 = 0.25;
 const NAMED_SHARE_MIN: f64 = 0.7;
 /// A wave is short by nature, so a shorter window does not show its end.
 const RECOVERY_SECONDS_MIN: u32 = 60;
+/// The most by which more links excuse more sign-outs. A wave itself causes links.
+const LINK_GROWTH_MAX: f64 = 2.0;
 /// An operator's sweep ends these sessions all at once.
 const IDLE: &str = "COMPANION_IDLE";
 const SIGNED_OUT_PREFIX: &str = "signed_out_";
@@ -34,20 +36,10 @@ pub(crate) fn find(window: &Analysis, shorter: &[&Analysis]) -> Vec<Finding> {
     reasons.into_iter().filter_map(|reason| wave(window, shorter, reason)).collect()
 }
 
-/// Follows the number of sessions that are in use, and so the daily cycle.
-fn activity(window: &Analysis) -> f64 {
-    let snapshot = &window.snapshot;
-    // The window may lie between two waves of renewals.
-    let at_mean_rate = window.hourly_renewals as f64 * f64::from(snapshot.window_seconds) / 3_600.0;
-    links(&snapshot.segments) + renewals(&snapshot.sessions).max(at_mean_rate)
-}
-
-fn links(segments: &[Segment]) -> f64 {
-    sum(segments.iter().map(|segment| segment.linked)) as f64
-}
-
-fn renewals(sessions: &[SessionCount]) -> f64 {
-    sum(sessions.iter().filter(|count| count.event == SessionEvent::Renewed).map(|count| count.count)) as f64
+/// The links and the connections, which follow the number of sessions that are in use, and so the daily cycle.
+fn activity(groups: &[UserGroup]) -> [f64; 2] {
+    [Step::Link, Step::Connect]
+        .map(|step| sum(groups.iter().filter_map(|it| it.step(step)).map(|it| it.succeeded)) as f64)
 }
 
 fn sign_outs<'a>(groups: &'a [UserGroup], reason: &'a str) -> impl Iterator<Item = (&'a Labels, &'a Loss)> + Clone {
@@ -62,12 +54,19 @@ fn wave(window: &Analysis, shorter: &[&Analysis], reason: &str) -> Option<Findin
     let mut weights = window.weights(now.clone().map(|(_, loss)| loss));
     // Without links there is no telling a shared proxy from a single user. Sign-outs at least need a session.
     weights.set_aside.take_if(|_| window.links() == 0);
-    let active = activity(window);
-    let was_active = links(&past.segments) + renewals(&past.sessions);
-    // A baseline that spans a change of the renewal interval has no renewals.
-    let growth = if renewals(&past.sessions) > 0.0 { active } else { links(&snapshot.segments) } / was_active.max(1.0);
+    let [links, connections] = activity(&snapshot.groups);
+    let [past_links, past_connections] = activity(&past.groups);
+    let (active, was_active) = (links + connections, past_links + past_connections);
+    let length = f64::from(snapshot.window_seconds) / past.seconds.max(1) as f64;
+    let link_growth = links / past_links.max(1.0);
+    // The window may lie between two waves of renewals.
+    let growth = if past_connections > 0.0 {
+        (active / was_active).max(link_growth.min(LINK_GROWTH_MAX * length))
+    } else {
+        link_growth
+    };
     let has_past = past.seconds >= PAST_SECONDS_MIN && !past.groups.is_empty();
-    let scale = (f64::from(snapshot.window_seconds) / past.seconds.max(1) as f64).max(growth);
+    let scale = length.max(growth);
     let usual = |loss: &Loss| if has_past { scale * loss.users() as f64 } else { 0.0 };
     let count: f64 = now.clone().map(|(_, loss)| weights.split(loss).0).sum();
     let expected: f64 = sign_outs(&past.groups, reason).map(|(_, loss)| usual(loss)).sum();
@@ -77,7 +76,7 @@ fn wave(window: &Analysis, shorter: &[&Analysis], reason: &str) -> Option<Findin
     let is_large = count >= UNFAMILIAR_SHARE * active.max(was_active) && snapshot.window_seconds >= 300;
     let is_high = (has_past && exceeds_past) || (!past.is_established() && is_large);
     let has_ended = shorter.iter().any(|recent| {
-        let scale = activity(recent) / active.max(1.0);
+        let scale = activity(&recent.snapshot.groups).iter().sum::<f64>() / active.max(1.0);
         let recent = &recent.snapshot;
         let now = sum(sign_outs(&recent.groups, reason).map(|(_, loss)| loss.users())) as f64;
         recent.window_seconds >= RECOVERY_SECONDS_MIN && has_subsided(now, scale * count, scale * expected.min(count))

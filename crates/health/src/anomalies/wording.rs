@@ -2,16 +2,17 @@
 
 use std::fmt;
 
-use super::GATEWAY_MISSING;
-use super::traffic::{NO_TRAFFIC, NOT_SCANNED};
+use kindred_wire::reason::Reason;
+
+use super::unscanned::NOT_SCANNED;
 use crate::analysis::group::cause_of;
 use crate::analysis::measure::{REPORTED, SLOW};
 use crate::diagnosis::{Cause, is_server_error};
 use crate::outcome::Outcome;
-use crate::recorder::OPERATOR;
+
 use crate::snapshot::Anomaly;
-use crate::steps::labels::{self, APP_LABEL_PREFIX, APPROVER_PREFIX};
-use crate::steps::{GatewayRefusal, Journey, NO_ANSWER, NOT_BEGUN, REPEATED_LINK, Step, TOO_SLOW};
+use crate::steps::labels::{self, APP_LABEL_PREFIX, APPROVER_PREFIX, OPERATOR};
+use crate::steps::{GatewayRefusal, Journey, LossReason, Step};
 
 const ROLL_BACK: &str = "Check `kindred ctl rollout status`, and roll the policy back.";
 
@@ -19,11 +20,10 @@ impl Anomaly {
     /// A plural noun for the occurrences, such as `stalled handoffs`.
     pub fn title(&self) -> &'static str {
         match (self.reason.as_str(), self.step) {
-            (SLOW | TOO_SLOW, Step::History) => "slow handoffs",
+            (reason, Step::History) if reason == SLOW || reason == LossReason::TooSlow.name() => "slow handoffs",
             (SLOW, _) => "delays",
             (REPORTED, _) => "reports of failures",
-            (NOT_SCANNED | NO_TRAFFIC, _) => "missing scans",
-            (GATEWAY_MISSING, _) => "missing gateway reports",
+            (NOT_SCANNED, _) => "unscanned codes",
             (_, Step::SignIn) => "failed sign-ins",
             (_, Step::StayLinked) => "repeated links",
             (_, Step::Connect) if self.outcome == Outcome::Other => "failed connections",
@@ -74,7 +74,8 @@ impl Anomaly {
     /// The count beside the usual one, such as `25 of 25 in 5 min, usually 0`.
     pub fn figures(&self) -> String {
         let total = if self.total == 0 { String::new() } else { format!(" of {}", self.total) };
-        format!("{}{total} in {} min, usually {}", self.count, self.window_seconds.div_ceil(60), self.expected)
+        let usual = if self.reason == NOT_SCANNED { String::new() } else { format!(", usually {}", self.expected) };
+        format!("{}{total} in {} min{usual}", self.count, self.window_seconds.div_ceil(60))
     }
 
     fn preposition(&self) -> &'static str {
@@ -83,41 +84,37 @@ impl Anomaly {
 
     /// What is wrong and for whom, as a sentence without its full stop.
     pub(crate) fn cause(&self) -> String {
-        let Self { reason, value, .. } = self;
+        let reason = self.reason.as_str();
         let step = self.step.title();
         let users = if self.is_named() { self.group() } else { "users across the service".to_owned() };
-        if let Some(refusal) = GatewayRefusal::from_name(reason) {
-            return format!("{step} fails for {users}, because {}", refusal.meaning());
-        }
-        match reason.as_str() {
-            GATEWAY_MISSING => format!("The gateway {value} has stopped reporting"),
-            SLOW => format!("{step} is unusually slow for {users}"),
-            TOO_SLOW => format!("{step} is too slow to finish in time for {users}"),
-            REPORTED => format!("{step} fails for {users}, according to their own reports"),
-            NOT_SCANNED => format!("Codes are shown but no longer scanned for {users}"),
-            NO_TRAFFIC => format!("Attempts to link have stopped arriving for {users}"),
-            NO_ANSWER => format!("Scans get no approval in time for {users}"),
-            NOT_BEGUN => format!("History does not start for {users}"),
-            REPEATED_LINK => format!("The same devices are linked again and again for {users}"),
-            "" => format!("Token renewals have stopped arriving for {users}"),
+        match (LossReason::from_name(reason), reason) {
             _ if self.step == Step::SignOut => {
                 format!("Unusually many sessions are ended {} {users} ({reason})", self.preposition())
             }
+            (Some(LossReason::Gateway(refusal)), _) => {
+                format!("{step} fails for {users}, because {}", refusal.meaning())
+            }
+            (Some(LossReason::TooSlow), _) => format!("{step} is too slow to finish in time for {users}"),
+            (Some(LossReason::NoAnswer), _) => format!("Scans get no approval in time for {users}"),
+            (Some(LossReason::NotBegun), _) => format!("History does not start for {users}"),
+            (Some(LossReason::RepeatedLink), _) => format!("The same devices are linked again and again for {users}"),
+            (_, SLOW) => format!("{step} is unusually slow for {users}"),
+            (_, REPORTED) => format!("{step} fails for {users}, according to their own reports"),
+            (_, NOT_SCANNED) => format!("Codes are shown but never scanned for {users}"),
             _ => format!("{step} fails for {users} ({reason})"),
         }
     }
 
-    /// What the operator should do: a check that fits the symptom, and an action that fits the group.
+    /// What the operator should do: a check that fits the symptom, and an action that fits the group. An
+    /// association is no proof, so no action may stop a server that works.
     pub(crate) fn next_step(&self) -> String {
         let refusal = GatewayRefusal::from_name(&self.reason);
         let check = refusal.map_or_else(|| self.check(), GatewayRefusal::advice);
         let value = &self.value;
         let action = match (self.dimension.trim_start_matches(APPROVER_PREFIX), cause_of(&self.dimension).0) {
-            // A fall in traffic is too weak a reason for a rollback.
-            _ if self.reason == NO_TRAFFIC => "Nothing needs doing if these users have left as expected.".to_owned(),
-            _ if self.reason == "CLIENT_OUTDATED" => ROLL_BACK.to_owned(),
+            _ if self.reason == Reason::ClientOutdated.name() => ROLL_BACK.to_owned(),
             (labels::GATEWAY, _) => {
-                format!("Take {value} out of the load balancer, and compare it with its peers in `kindred ctl status`.")
+                format!("Compare {value} with the other gateways in `kindred ctl status`.")
             }
             // A stranger can claim any version.
             (_, Cause::AppVersion) if refusal.is_some() || [REPORTED, NOT_SCANNED].contains(&&*self.reason) => {
@@ -131,7 +128,7 @@ impl Anomaly {
             (labels::NODE_RELEASE, _) => {
                 format!("Stop the upgrade, and compare the nodes that run {value} with the others.")
             }
-            (labels::BACKEND, _) => format!("Stop the backend {value} or remove its key, unless this is intended."),
+            (labels::BACKEND, _) => format!("Find out whether the backend {value} is meant to do this."),
             (_, Cause::Rollout) => ROLL_BACK.to_owned(),
             (_, Cause::Region) => format!("Check the nodes and the network of {value} in `kindred ctl status`."),
             (_, Cause::Platform) if value != OPERATOR => {
@@ -146,28 +143,32 @@ impl Anomaly {
     }
 
     fn check(&self) -> &'static str {
-        match (self.reason.as_str(), self.step) {
-            (GATEWAY_MISSING, _) => "Check that the gateway runs and can reach the nodes.",
-            (REPEATED_LINK | "REPLACED_BY_LINK", _) => "Check that the app keeps its stored session between starts.",
-            ("COMPANION_LIMIT_REACHED", _) => "Check the limit on companions, and what fills the accounts.",
-            ("CLIENT_OUTDATED", _) => "Check the linking policy's minimum app versions.",
-            ("ACCOUNT_LOCKED", _) => "Stop the backend or operator that locks these accounts, unless this is intended.",
-            ("TICKET_CANCELLED", Step::Scan) => "Check why the app cancels a code that it still shows.",
-            ("RATE_LIMITED", _) => "Check the rate limits, and that the gateways see each client's own address.",
-            (NOT_SCANNED, _) => "Check that the code is drawn correctly, and that the phone app can read and send it.",
-            (NO_TRAFFIC | REPORTED | "", _) => {
-                "Run `kindred probe`, and check the way from these users to the gateways."
+        use LossReason::{Refused, RepeatedLink};
+        match (LossReason::from_name(&self.reason), self.reason.as_str(), self.step) {
+            (Some(RepeatedLink), ..) | (_, "REPLACED_BY_LINK", _) => {
+                "Check that the app keeps its stored session between starts."
             }
-            (reason, _) if is_server_error(reason) => {
-                "Look for nodes that are down or overloaded in `kindred ctl status`."
+            (Some(Refused(Reason::CompanionLimitReached)), ..) => {
+                "Check the limit on companions, and what fills the accounts."
             }
-            (_, Step::SignOut) => "`kindred ctl sign-outs` lists the affected accounts.",
-            (_, Step::Answer) => "Check that the phone shows the request, and that its approval reaches the gateway.",
-            (_, Step::HistoryStart) => "Check that the phone starts the handoff after a link.",
-            (SLOW, Step::History) => "Check these users' network, and the store that holds the history's chunks.",
-            (_, Step::History) => "Check the app's transfer of history, and the store that holds its chunks.",
-            (SLOW, step) if step != Step::Scan => "Check the nodes' load, disks and network.",
-            (_, step) if Journey::of(step) == Journey::Linking && step != Step::Open => "Look up a sample ticket.",
+            (Some(Refused(Reason::ClientOutdated)), ..) => "Check the linking policy's minimum app versions.",
+            (Some(Refused(Reason::AccountLocked)), ..) => "Find out which backend or operator locks these accounts.",
+            (Some(Refused(Reason::TicketCancelled)), _, Step::Scan) => {
+                "Check why the app cancels a code that it still shows."
+            }
+            (Some(Refused(Reason::RateLimited)), ..) => {
+                "Check the rate limits, and that the gateways see each client's own address."
+            }
+            (_, NOT_SCANNED, _) => "Check that the code is drawn correctly.",
+            (_, REPORTED, _) => "Run `kindred probe`, and check the way from these users to the gateways.",
+            (_, reason, _) if is_server_error(reason) => "Look for overloaded nodes in `kindred ctl status`.",
+            (.., Step::SignOut) => "`kindred ctl sign-outs` lists the affected accounts.",
+            (.., Step::Answer) => "Check that the phone shows the request, and that its approval reaches the gateway.",
+            (.., Step::HistoryStart) => "Check that the phone starts the handoff after a link.",
+            (_, SLOW, Step::History) => "Check these users' network, and the store that holds the history's chunks.",
+            (.., Step::History) => "Check the app's transfer of history, and the store that holds its chunks.",
+            (_, SLOW, step) if step != Step::Scan => "Check the nodes' load, disks and network.",
+            (.., step) if Journey::of(step) == Journey::Linking && step != Step::Open => "Look up a sample ticket.",
             _ => "",
         }
     }

@@ -10,7 +10,7 @@ use crate::analysis::{APPROVER, COMPANION};
 use crate::outcome::Outcome;
 use crate::snapshot::{Anomaly, Stage};
 use crate::steps::labels::{self, APP_LABEL_PREFIX, APPROVER_PREFIX};
-use crate::steps::{GatewayRefusal, Labels, Step, TOO_SLOW};
+use crate::steps::{GatewayRefusal, Labels, LossReason, Step};
 
 const KEEP: &str = " Do not sign out of any device.";
 
@@ -50,7 +50,7 @@ impl Conclusion {
         let first = match kind {
             ErrorKind::SignedOut => "This device's session has ended, but linking it again may not work yet.",
             ErrorKind::Storage => "This device cannot use its storage. Allow the app to store data.",
-            ErrorKind::Duplicate | ErrorKind::DeviceLimit | ErrorKind::AddressLimit => {
+            ErrorKind::Duplicate | ErrorKind::DeviceLimit | ErrorKind::AddressLimit | ErrorKind::Slip => {
                 local.message.trim_end_matches(KEEP)
             }
             _ if local.cause == Cause::LocalClock => local.message.trim_end_matches(KEEP),
@@ -82,6 +82,10 @@ impl Conclusion {
             ErrorKind::Outdated => {
                 (Cause::AppVersion, &[Update], "This app version is too old to link. Update the app.")
             }
+            ErrorKind::Slip => {
+                (Cause::LocalState, &[], "The code is wrong, or is no longer valid. Check it, or get a new one.")
+            }
+            ErrorKind::Expired => (Cause::Unknown, &[], "The code has expired. Get a new one."),
             ErrorKind::Account => return Some(Self::account(error)),
             _ => return None,
         };
@@ -155,7 +159,7 @@ impl Conclusion {
             _ => (&[Wait], "Try again later."),
         };
         let (activity, counted) = match (anomaly.outcome, anomaly.step) {
-            (_, Step::History) if reason == SLOW || reason == TOO_SLOW => {
+            (_, Step::History) if reason == SLOW || reason == LossReason::TooSlow.name() => {
                 ("Loading history is slow", "transfers were slow")
             }
             _ if reason == SLOW => ("The service is slow", "attempts were slow"),
@@ -184,9 +188,7 @@ impl Conclusion {
                 (Cause::AppVersion, &[Update, Wait], "One version of the phone app is doing it. Update that app first.")
             }
             Cause::AppVersion => (Cause::AppVersion, &[Update, Wait], "One app version is affected. Update the app."),
-            Cause::Platform if wave.value != crate::recorder::OPERATOR => {
-                (Cause::Platform, &[Wait], "Try again later.")
-            }
+            Cause::Platform if wave.value != labels::OPERATOR => (Cause::Platform, &[Wait], "Try again later."),
             _ => (Cause::Server, &[Wait], "Try again later."),
         };
         let this = Self::new(cause, advice, &format!("Unusually many devices are being signed out. {next_step}"));
@@ -210,6 +212,12 @@ impl Conclusion {
             (_, ErrorKind::SignedOut | ErrorKind::Duplicate | ErrorKind::DeviceLimit | ErrorKind::Server) => &[],
             (Cause::LocalClock, _) => &[CheckClock],
             (Cause::LocalNetwork, ErrorKind::AddressLimit) => &[OtherNetwork],
+            // The server has answered, so the network works.
+            (_, ErrorKind::Slip | ErrorKind::Expired) => &[],
+            (Cause::LocalState | Cause::Unknown, ErrorKind::Proof | ErrorKind::State | ErrorKind::Refused) => {
+                &[Refresh]
+            }
+            (Cause::LocalState | Cause::Unknown, ErrorKind::Storage) => &[Refresh, OtherBrowser],
             (Cause::LocalNetwork | Cause::LocalState | Cause::Unknown, _) => {
                 &[Refresh, OtherBrowser, PrivateWindow, CheckClock, OtherNetwork]
             }
@@ -259,6 +267,11 @@ impl Conclusion {
             _ => (Cause::Unknown, &[Wait], "The service works for similar devices, and no cause was found. Try again."),
         };
         Self::new(cause, advice, message)
+    }
+
+    /// The server has said that the failure is its own, but no fault is known.
+    pub fn server_error() -> Self {
+        Self::new(Cause::Unknown, &[Wait], "The service could not complete the request. Try again later.")
     }
 
     /// `is_suspicious` means that similar devices do worse, for no established cause.

@@ -16,10 +16,16 @@ pub(super) enum ErrorKind {
     Network,
     /// A signature or nonce was refused.
     Proof,
-    /// The device's ticket, code or view of the account is wrong or out of date.
+    /// The device's view of its session or account is wrong or out of date.
     State,
+    /// The user mistyped a code, or used one that is no longer valid.
+    Slip,
+    /// Either the user was too slow, or the scan or the approval was lost.
     Expired,
+
     Server,
+    /// Any other refusal.
+    Refused,
     Other,
 }
 
@@ -39,11 +45,13 @@ impl ErrorKind {
             ("TIMEOUT" | "NETWORK", _) => Self::Network,
             ("PROOF_INVALID" | "APPROVAL_INVALID" | "NONCE_STALE", _) => Self::Proof,
             ("SESSION_UNKNOWN" | "DEVICE_KEY_ALREADY_LINKED" | "REQUEST_ID_REUSED" | "EPOCH_CHANGED", _) => Self::State,
-            ("SET_VERSION_CONFLICT" | "WOULD_DROP_SIBLINGS" | "CODE_MISMATCH" | "TICKET_LOCKED", _) => Self::State,
-            ("TICKET_NOT_FOUND" | "TICKET_ALREADY_USED" | "TICKET_CANCELLED" | "TICKET_NOT_READY", _) => Self::State,
+            ("SET_VERSION_CONFLICT" | "WOULD_DROP_SIBLINGS" | "TICKET_NOT_READY", _) => Self::State,
+            ("TICKET_NOT_FOUND" | "TICKET_ALREADY_USED" | "TICKET_CANCELLED", _) => Self::Slip,
             ("TICKET_EXPIRED", _) => Self::Expired,
+            ("CODE_MISMATCH" | "TICKET_LOCKED", _) => Self::Slip,
             ("OVERLOADED" | "RATE_LIMITED" | "SHARD_UNAVAILABLE" | "DISK_FULL", _) => Self::Server,
             ("OUTCOME_UNKNOWN" | "NEW_TICKET", _) => Self::Server,
+            (name, _) if kindred_wire::reason::Reason::from_name(name).is_some() => Self::Refused,
             _ => Self::Other,
         }
     }

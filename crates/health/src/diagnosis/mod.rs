@@ -13,6 +13,7 @@ mod tests;
 use attribution::{Attribution, Finding};
 use conclusion::Conclusion;
 use errors::ErrorKind;
+use kindred_wire::reason::Reason;
 pub use model::{Advice, Cause, Diagnosis, Evidence, Report, SafeStep};
 
 use crate::analysis::measure::{Kind, Measure};
@@ -20,10 +21,10 @@ use crate::analysis::{Analysis, COMPANION};
 pub use crate::analysis::{CELLS_MAX, FAULTS_MAX};
 use crate::anomalies::sign_outs;
 use crate::faults::{Fault, FaultState, Severity, open_worst_first};
-use crate::outcome::DENIED;
+
 use crate::snapshot::{Anomaly, IncidentNotice, Snapshot, Stage};
 use crate::steps::labels::APPROVER_PREFIX;
-use crate::steps::{Labels, Step};
+use crate::steps::{Journey, Labels, Step};
 
 /// Fewest attempts in a snapshot from which anything is inferred.
 pub const ATTEMPTS_MIN: u64 = 30;
@@ -67,7 +68,8 @@ pub fn diagnose_client(windows: &[&Analysis], faults: &[Fault], report: &Report,
         .filter(|_| kind == ErrorKind::SignedOut)
         .find_map(|index| sign_outs::find(windows[index], &windows[..index]).pop().map(|finding| finding.anomaly));
     let is_shared = windows.iter().any(|window| reports::is_shared(window, report));
-    let trouble = Trouble { fault: fault.or_else(known), wave, is_shared, snapshot, incidents: &incidents };
+    let fact = known_fact(windows.last().map_or(snapshot, |it| &it.snapshot), faults, steps, report);
+    let trouble = Trouble { fault: fault.or_else(known), fact, wave, is_shared, incidents: &incidents };
     let mut conclusion = conclude(report, kind, best.as_ref(), trouble);
     // A minimum version opens a record only if hardly any version meets it.
     let is_known = || known_fault(faults, steps, report, &labels).is_some_and(|it| it.reason == report.error);
@@ -87,14 +89,14 @@ pub(crate) fn is_server_error(reason: &str) -> bool {
 
 /// Whether users or their accounts cause this error in a healthy service too.
 pub(crate) fn is_users_error(reason: &str) -> bool {
-    matches!(ErrorKind::of(reason, ""), ErrorKind::Account | ErrorKind::State | ErrorKind::SignedOut)
+    matches!(ErrorKind::of(reason, ""), ErrorKind::Account | ErrorKind::State | ErrorKind::Slip | ErrorKind::SignedOut)
 }
 
 /// The client's own step, and then those whose faults can look the same to it.
 fn steps(report: &Report, kind: ErrorKind) -> &'static [Step] {
     use Step::{Answer, Approve, Connect, History, HistoryStart, Link, Open, Scan, SignIn, StayLinked};
     match (report.stage, kind) {
-        _ if report.error.trim().eq_ignore_ascii_case(DENIED) => &[Approve],
+        _ if report.error.trim().eq_ignore_ascii_case(Reason::TicketDenied.name()) => &[Approve],
         (_, ErrorKind::Account) => &[Approve, Link, Scan, StayLinked],
         // The device would have to go through all of them again.
         (_, ErrorKind::SignedOut | ErrorKind::Storage) => &[Link, Open, Scan, Answer, Approve, History, StayLinked],
@@ -188,10 +190,10 @@ fn known_fault<'a>(faults: &'a [Fault], steps: &[Step], report: &Report, labels:
 /// What is wrong beyond the client's own device.
 struct Trouble<'a> {
     fault: Option<Conclusion>,
+    fact: Option<Conclusion>,
     wave: Option<Anomaly>,
     /// Whether other users report the same.
     is_shared: bool,
-    snapshot: &'a Snapshot,
     incidents: &'a [IncidentNotice],
 }
 
@@ -201,7 +203,7 @@ fn conclude(
     attribution: Option<&Attribution<'_>>,
     trouble: Trouble<'_>,
 ) -> Conclusion {
-    let Trouble { fault, wave, is_shared, snapshot, incidents } = trouble;
+    let Trouble { fault, fact, wave, is_shared, incidents } = trouble;
     let finding = attribution.map_or(Finding::Inconclusive, |it| it.finding);
     if let Some(wave) = wave {
         return Conclusion::wave(&wave);
@@ -210,7 +212,7 @@ fn conclude(
     let clock = report.clock_offset_ms.filter(|offset| offset.unsigned_abs() >= CLOCK_OFFSET_MS_MIN);
     let clock = clock.filter(|_| kind != ErrorKind::Server).map(|offset| Conclusion::clock(offset, report.stage));
     let (stated, clock) = match kind {
-        ErrorKind::Proof | ErrorKind::Expired => (clock, None),
+        ErrorKind::Proof => (clock, None),
         ErrorKind::Incident => {
             let what = "Some actions are restricted during an incident";
             (Some(Conclusion::outage(incident_region.unwrap_or_default(), what)), None)
@@ -226,8 +228,6 @@ fn conclude(
         ),
         _ => (Conclusion::from_error(kind, report.error.trim()), clock),
     };
-    let leaderless = leaderless(snapshot, report);
-    let is_unanswered = matches!(kind, ErrorKind::Server | ErrorKind::Network);
     // A policy can cause "too old" or "too many devices", and an app can deny scans or fill an account by itself.
     let has_error = attribution.is_some_and(has_clients_error);
     let is_filled = report.error == "COMPANION_LIMIT_REACHED"
@@ -236,39 +236,53 @@ fn conclude(
         ErrorKind::Outdated => has_error && fault.cause == Cause::Rollout,
         // Waiting lifts no lock, however many accounts have one.
         ErrorKind::Account if report.error == "ACCOUNT_LOCKED" => false,
+        ErrorKind::Expired => true,
+        ErrorKind::Slip => has_error,
         ErrorKind::Account => (has_error || is_filled) && report.scope.is_empty(),
         _ => false,
     });
-    let own = match (stated, &fault, &leaderless) {
+    let own = match (stated, &fact, &fault) {
         (Some(stated), ..) if !is_overruled => stated,
-        (_, Some(fault), _) => return fault.clone(),
-        (_, _, Some(leaderless)) if is_unanswered => return leaderless.clone(),
+        (_, Some(known), _) | (_, _, Some(known)) => return known.clone(),
         _ => match finding {
+            _ if kind == ErrorKind::Server => Conclusion::server_error(),
             Finding::Healthy => clock.unwrap_or_else(|| Conclusion::local(kind, report)),
             finding => Conclusion::inconclusive(matches!(finding, Finding::Suspicious)),
         },
     };
     // Users who are told that the problem is theirs reinstall, sign out and link again. That must wait.
     let incident = incident_region.map(|region| Conclusion::outage(region, "An incident is open"));
-    let elsewhere = snapshot.unavailable_regions.first().filter(|_| is_unanswered && report.home_region.is_empty());
-    let elsewhere = elsewhere.map(|_| Conclusion::inconclusive(true));
     let is_failing = matches!(finding, Finding::Suspicious) && attribution.is_some_and(Attribution::is_mostly_failing);
     let doubt = (is_failing || is_shared).then(|| Conclusion::inconclusive(true));
-    match (own.cause, fault.or(leaderless).or(incident).or(doubt)) {
+    match (own.cause, fact.or(fault).or(incident).or(doubt)) {
+        // A mistyped code is mistyped whatever else is wrong.
+        _ if report.error.trim() == Reason::CodeMismatch.name() => own,
         (Cause::LocalClock | Cause::LocalNetwork | Cause::LocalState, Some(wider)) => wider.despite(&own, kind),
         (Cause::Unknown, Some(wider)) => wider,
-        (Cause::LocalNetwork, None) if kind == ErrorKind::Network => elsewhere.unwrap_or(own),
+
         _ => own,
     }
 }
 
-/// Blames a shard without a leader in one of the client's regions, which is known before the failures add up.
-fn leaderless(snapshot: &Snapshot, report: &Report) -> Option<Conclusion> {
-    let unavailable = &snapshot.unavailable_regions;
-    let region = unavailable.iter().find(|region| is_clients(region, report))?;
-    let is_everywhere =
-        unavailable.len() > 1 && snapshot.segments.iter().all(|seen| unavailable.contains(&seen.region));
-    Some(Conclusion::outage(if is_everywhere { "" } else { region }, "Servers are unavailable"))
+/// A fact that breaks the client's journey, or did so a moment ago.
+fn known_fact(window: &Snapshot, faults: &[Fault], steps: &[Step], report: &Report) -> Option<Conclusion> {
+    let journeys = if report.stage == Stage::Unknown || report.stage == Stage::Session { steps } else { &steps[..1] };
+    let is_unanswered = matches!(ErrorKind::of(&report.error, &report.scope), ErrorKind::Server | ErrorKind::Network);
+    let mut facts = open_worst_first(faults).into_iter().filter(|fault| fault.is_fact());
+    facts.find_map(|fault| {
+        journeys.iter().find(|step| crate::summary::affects(window, fault, Journey::of(**step)))?;
+        let own = fault.regions.iter().find(|region| is_clients(region, report));
+        let region = match own {
+            _ if fault.regions.is_empty() || fault.severity == Severity::Outage => "",
+            Some(own) => own,
+            // A companion does not know the account's region.
+            _ if is_unanswered && report.home_region.is_empty() && report.stage != Stage::Open => {
+                return Some(Conclusion::outage("", "Some servers have a known problem"));
+            }
+            _ => return None,
+        };
+        Some(Conclusion::outage(region, "The servers have a known problem"))
+    })
 }
 
 fn is_clients(region: &str, report: &Report) -> bool {

@@ -6,7 +6,7 @@ use crate::analysis::Analysis;
 use crate::analysis::group::{APPROVER_PLATFORM, PLATFORM};
 use crate::analysis::measure::{Kind, Measure};
 use crate::outcome::sum;
-use crate::recorder::common_platform;
+
 use crate::snapshot::Stage;
 use crate::steps::{Labels, Step, labels};
 
@@ -40,7 +40,7 @@ impl Report {
 
     /// The step at which the report is counted. Signing in has no stage, and a phone learns its home region from it.
     pub fn counted_step(&self) -> Step {
-        match (self.stage, common_platform(self.platform.trim())) {
+        match (self.stage, labels::common_platform(self.platform.trim())) {
             (Stage::Unknown, _) if !self.home_region.is_empty() => Step::Connect,
             (Stage::Unknown, "ios" | "android") => Step::SignIn,
             (stage, _) => Step::of_stage(stage),
@@ -54,11 +54,7 @@ impl Report {
             ErrorKind::Network if self.is_timeout() => Some("TIMEOUT"),
             ErrorKind::Network => Some("NETWORK"),
             ErrorKind::Storage => Some("STORAGE"),
-            ErrorKind::Other
-                if !self.error.is_empty() && kindred_wire::reason::Reason::from_name(&self.error).is_none() =>
-            {
-                Some("OTHER")
-            }
+            ErrorKind::Other if !self.error.is_empty() => Some("OTHER"),
             _ => None,
         }
     }

@@ -7,9 +7,37 @@ use super::Cause::{
     Account, AppVersion, LocalClock, LocalNetwork, LocalState, Platform, Region, Rollout, Server, Unknown,
 };
 use super::*;
-use crate::snapshot::{Baseline, Cohort, ReasonCount, Segment};
+use crate::facts::{Fact, FactKind, Table};
+use crate::funnel::{ReasonCount, Segment};
+use crate::snapshot::Cohort;
 use crate::sources::Sources;
 
+/// A file for `kindred ctl diagnose --snapshot`.
+#[derive(Default, serde::Serialize)]
+struct Snapshot {
+    segments: Vec<Segment>,
+    baseline: Baseline,
+    link_sources: Sources,
+    nodes_missing: Vec<String>,
+    incidents: Vec<IncidentNotice>,
+    faults: Vec<Fault>,
+}
+
+#[derive(Default, serde::Serialize)]
+struct Baseline {
+    seconds: u64,
+    segments: Vec<Segment>,
+}
+
+fn diagnose(file: &Snapshot, report: &Report) -> Diagnosis {
+    let json = serde_json::to_string(file).unwrap();
+    super::diagnose(
+        &crate::legacy::with_steps(serde_json::from_str(&json).unwrap(), &serde_json::from_str(&json).unwrap()),
+        report,
+    )
+}
+
+const DENIED: &str = "TICKET_DENIED";
 const REGIONS: [&str; 3] = ["eu", "us", "in"];
 const PLATFORMS: [&str; 3] = ["web", "android", "ios"];
 const VERSIONS: [&str; 2] = ["1.0", "2.0"];
@@ -205,6 +233,26 @@ fn an_error_that_names_its_cause_needs_no_sample_and_ignores_the_faults_of_other
 }
 
 #[test]
+fn neither_a_slip_nor_a_refusal_gets_advice_about_the_network_or_the_clock() {
+    for snapshot in [Snapshot::default(), service(1_000)] {
+        for slip in ["CODE_MISMATCH", "TICKET_NOT_FOUND", "TICKET_LOCKED"] {
+            assert_eq!(check(&snapshot, &report(&format!("{slip} eu web 2.0")), LocalState, "").steps, []);
+        }
+        assert_eq!(check(&snapshot, &report("TICKET_EXPIRED eu web 2.0"), Unknown, "").advice, [KeepSession]);
+        for reason in kindred_wire::reason::Reason::ALL {
+            let Diagnosis { steps, advice, .. } =
+                diagnose(&snapshot, &report(&format!("{} eu web 2.0", reason.name())));
+            assert!(
+                !steps.contains(&SafeStep::OtherNetwork)
+                    && !steps.contains(&SafeStep::CheckClock)
+                    && !advice.contains(&SwitchNetwork),
+                "{reason:?}"
+            );
+        }
+    }
+}
+
+#[test]
 fn history_reports_are_judged_by_handoffs() {
     let mut snapshot = service(1_000);
     for segment in &mut snapshot.segments {
@@ -240,9 +288,12 @@ fn placeholder_segments_are_never_named() {
 #[test]
 fn the_cluster_state_is_reported() {
     let notice = |id, region: &str| IncidentNotice { id, region: region.into(), message: "m".into() };
+    let mut facts = Table::new("us-0", 1);
+    let no_quorum = Fact { regions: vec!["eu".into()], ..Fact::new(FactKind::NoQuorum, "", "") };
+    (1..10).for_each(|second| facts.own.observe(1_000 * second, std::slice::from_ref(&no_quorum)));
     let snapshot = Snapshot {
         nodes_missing: vec!["eu-0".into()],
-        unavailable_regions: vec!["eu".into()],
+        faults: facts.faults(0, 9_000),
         incidents: vec![notice(1, "eu"), notice(2, "us")],
         ..service(1_000)
     };
@@ -250,7 +301,7 @@ fn the_cluster_state_is_reported() {
     assert_eq!((diagnosis.incidents, diagnosis.is_partial), (vec![notice(1, "eu")], true));
     check(&snapshot, &report("INCIDENT_FROZEN us web 2.0"), Region, "us");
     // The account may be at home in the region that is down.
-    check(&snapshot, &report("TIMEOUT in web 2.0"), Unknown, "");
+    check(&snapshot, &report("TIMEOUT in web 2.0"), Server, "");
     let at_home = |region: &str| Report { home_region: region.into(), ..report("TIMEOUT in web 2.0") };
     check(&snapshot, &at_home("eu"), Region, "eu");
     check(&snapshot, &at_home("in"), LocalNetwork, "");
@@ -310,7 +361,7 @@ fn the_approver_and_the_home_region_are_named_to_both_devices() {
 #[test]
 fn a_platform_that_always_fails_more_often_has_no_fault_until_it_gets_worse() {
     let usual = faulty(0.08, |s| s.platform == "web");
-    let baseline = Baseline { seconds: 86_400, segments: usual.segments.clone(), ..Baseline::default() };
+    let baseline = Baseline { seconds: 86_400, segments: usual.segments.clone() };
     let usual = Snapshot { baseline, ..usual };
     check(&usual, &report("TIMEOUT eu web 2.0"), LocalNetwork, "");
     check(&fail(usual, "OVERLOADED", 0.08, |s| s.platform == "web"), &report("TIMEOUT eu web 2.0"), Platform, "web");

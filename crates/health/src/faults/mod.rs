@@ -1,6 +1,7 @@
 //! The lasting records of faults. Anomalies come and go with each window; users, alerts and webhooks see only these.
+//! A record is either derived from [`crate::facts`], or inferred from anomalies by the tracker.
 //!
-//! Any node may update the records, and nodes merge their copies, so that nothing here needs a leader or a quorum. The
+//! Any node may update the inferred records, and nodes merge their copies, so that nothing here needs a quorum. The
 //! copy that saw a fault last wins, so a node that is cut off from the affected users cannot end it for the others.
 
 mod tracker;
@@ -10,9 +11,10 @@ use std::cmp::Reverse;
 use serde::{Deserialize, Serialize};
 pub use tracker::update;
 
+use crate::facts::FactKind;
 use crate::limits::SNAPSHOT_EVENTS_MAX;
 use crate::snapshot::Anomaly;
-use crate::steps::{Step, Users};
+use crate::steps::{Journey, Step, Users};
 
 const DIFFERENCES_MAX: usize = 5;
 /// In percentage points.
@@ -82,11 +84,28 @@ pub struct Fault {
     #[serde(skip)]
     pub user_hashes: Users,
     pub window_seconds: u32,
+    pub fact: String,
+    pub subject: String,
+    pub journeys: Vec<Journey>,
+    pub regions: Vec<String>,
 }
 
 impl Fault {
     pub fn is_open(&self) -> bool {
         self.state != FaultState::Ended
+    }
+
+    pub fn is_fact(&self) -> bool {
+        !self.fact.is_empty()
+    }
+
+    pub fn kind(&self) -> Option<FactKind> {
+        FactKind::from_name(&self.fact)
+    }
+
+    /// Orders records, worst first. A fact may explain an inferred fault of the same severity.
+    pub fn rank(&self) -> impl Ord + use<> {
+        (Reverse(self.severity), !self.is_fact(), self.kind(), Reverse(self.users))
     }
 
     /// The step of its cause.
@@ -148,6 +167,6 @@ pub fn add(faults: &mut Vec<Fault>, copy: &Fault) {
 
 pub fn open_worst_first(faults: &[Fault]) -> Vec<&Fault> {
     let mut open: Vec<_> = faults.iter().filter(|fault| fault.is_open()).collect();
-    open.sort_by_key(|fault| (fault.state, Reverse((fault.severity, fault.users))));
+    open.sort_by_key(|fault| (fault.severity == Severity::Notice, fault.state, fault.rank()));
     open
 }

@@ -1,26 +1,33 @@
-//! Opens, updates and ends the records of faults.
+//! Opens, updates and ends the records of the faults that are inferred from anomalies.
 
 use std::cmp::Reverse;
 
 use super::{Fault, FaultState, Severity};
+use crate::analysis::Analysis;
+use crate::analysis::group::cause_of;
 use crate::anomalies::Finding;
-use crate::limits::{FAULT_QUIET_MS, OPEN_FAULTS_MAX, SYMPTOMS_MAX, WINDOW_SECONDS_MAX};
+use crate::diagnosis::Cause;
+use crate::limits::{
+    ANSWER_DEADLINE_MS, FAULT_QUIET_MS, OPEN_FAULTS_MAX, RETRY_GRACE_MS, SYMPTOMS_MAX, WINDOW_SECONDS_MAX,
+};
+use crate::outcome::sum;
 use crate::snapshot::Anomaly;
+use crate::steps::{Journey, Step, StepCount};
 
 /// Time without a loss after which a fault is recovering, unless its losses were always rare.
 const RECOVERING_MS: u64 = 45_000;
 /// A fault with rare losses is recovering after this many of its usual gaps between them.
 const RECOVERING_GAPS: u64 = 6;
-/// The longest window.
-const AFTERMATH_MS: u64 = 900_000;
+/// The log-likelihood with which users' successes show that a fault is over. After a total failure, one is enough.
+const RECOVERY_GAIN_MIN: f64 = 6.0;
+/// Time without a loss after which such a fault has ended.
+const RESOLVED_MS: u64 = 60_000;
 const ENDED_KEPT_MS: u64 = 1_000 * WINDOW_SECONDS_MAX as u64;
 
-/// Applies the `findings` of the present to the records.
-pub fn update(faults: &mut Vec<Fault>, findings: &[Finding], now_ms: u64) {
-    let mut findings: Vec<_> = findings
-        .iter()
-        .filter(|it| !faults.iter().any(|fault| is_echo(fault, it, now_ms) || is_aftermath(fault, &it.anomaly, now_ms)))
-        .collect();
+/// Applies the `findings` in the present's `windows` to the records, except for those that `facts` explain.
+pub fn update(faults: &mut Vec<Fault>, facts: &[Fault], windows: &[&Analysis], findings: &[Finding], now_ms: u64) {
+    let mut findings: Vec<_> =
+        findings.iter().filter(|it| !faults.iter().chain(facts).any(|fault| is_echo(fault, it, now_ms))).collect();
     findings.sort_by_key(|finding| Reverse((rank(&finding.anomaly), finding.anomaly.count)));
     for finding in &findings {
         let open = faults.iter().enumerate().filter(|(_, fault)| fault.is_open());
@@ -33,9 +40,19 @@ pub fn update(faults: &mut Vec<Fault>, findings: &[Finding], now_ms: u64) {
             }
             None => continue,
         };
-        add_finding(&mut faults[index], finding, now_ms);
+        // A long window goes on showing a fault that is over, and the group's ordinary losses must not revive it.
+        let fault = &mut faults[index];
+        let is_recent = finding.window_seconds <= fault.window_seconds.max(60);
+        if fault.state == FaultState::Active
+            || (is_recent && recovery_gains(fault, windows).next().is_none_or(|gain| gain < 0.0))
+        {
+            let last_ms = if finding.losses.last_ms == 0 { now_ms } else { finding.losses.last_ms };
+            fault.state = if last_ms > fault.last_loss_ms { FaultState::Active } else { fault.state };
+            fault.last_loss_ms = fault.last_loss_ms.max(last_ms).min(now_ms);
+        }
+        add_finding(fault, finding, now_ms);
     }
-    faults.iter_mut().filter(|fault| fault.is_open()).for_each(|fault| advance(fault, now_ms));
+    faults.iter_mut().filter(|fault| fault.is_open()).for_each(|fault| advance(fault, windows, now_ms));
     faults.retain(|fault| fault.is_open() || now_ms.abs_diff(fault.last_seen_ms) < ENDED_KEPT_MS);
 }
 
@@ -44,29 +61,28 @@ fn rank(anomaly: &Anomaly) -> (bool, bool, u8) {
     (anomaly.directness() > 0, anomaly.is_named(), anomaly.directness())
 }
 
-/// Whether a finding is only what a long window still holds of a fault that is over.
+/// Whether a finding is only what its window holds of a fact, or of a fault that has ended.
 fn is_echo(fault: &Fault, finding: &Finding, now_ms: u64) -> bool {
-    let is_in_window = now_ms.abs_diff(fault.last_seen_ms) < 1_000 * u64::from(finding.window_seconds + 60);
     let new = &finding.anomaly;
+    // A silence is counted at its deadline, and a refusal after its retries.
+    let is_silence = matches!(new.step, Step::Answer | Step::HistoryStart | Step::History);
+    let until_ms = fault.last_loss_ms.saturating_add(if fault.is_fact() {
+        RETRY_GRACE_MS + if is_silence { ANSWER_DEADLINE_MS } else { RETRY_GRACE_MS }
+    } else {
+        0
+    });
+    let window_ms = 1_000 * u64::from(finding.window_seconds + finding.window_seconds / 10 + 10);
+    let is_in_window = now_ms.saturating_sub(window_ms) < until_ms && finding.losses.first_ms <= until_ms;
+    if fault.is_fact() {
+        let is_of_servers = matches!(cause_of(&new.dimension).0, Cause::Server | Cause::Region);
+        let is_proven = fault.kind().is_some_and(|kind| !kind.yields_to_users());
+        let breaks = fault.journeys.contains(&Journey::of(new.step)) && new.step != Step::SignOut;
+        return is_in_window && is_proven && breaks && (is_of_servers || fault.severity == Severity::Outage);
+    }
     let is_known = |symptom: &Anomaly| symptom.is_same(new) || symptom.names(new) || new.names(symptom);
     let is_same =
         fault.symptoms.iter().any(is_known) || finding.losses.user_hashes.is_mostly_within(&fault.user_hashes);
-    fault.state != FaultState::Active
-        && is_in_window
-        && is_same
-        && finding.window_seconds > fault.window_seconds
-        && (fault.state == FaultState::Ended || now_ms.abs_diff(fault.last_seen_ms) > RECOVERING_MS)
-}
-
-/// Whether scans have fallen only because the users of a fault no longer retry, or have left a bad release.
-fn is_aftermath(fault: &Fault, new: &Anomaly, now_ms: u64) -> bool {
-    let explains = |cause: &Anomaly| {
-        let has_losses = cause.directness() > 0 && !cause.is_of_scans() && !cause.is_of_missing_gateway();
-        has_losses && (cause.has_same_party(new) || !new.is_named())
-    };
-    new.is_of_scans()
-        && now_ms.abs_diff(fault.last_seen_ms) < AFTERMATH_MS
-        && fault.symptoms.first().is_some_and(explains)
+    is_in_window && is_same && !fault.is_open()
 }
 
 /// How closely a finding belongs to a record, if it does.
@@ -102,26 +118,19 @@ fn new_record(finding: &Finding, now_ms: u64, number: usize) -> Fault {
 }
 
 fn add_finding(fault: &mut Fault, finding: &Finding, now_ms: u64) {
-    let Finding { losses, differences, circumstances, window_seconds, .. } = finding;
-    let anomaly = &mut finding.anomaly.clone();
-    // The users of a missing gateway have not arrived at the others.
-    if anomaly.is_of_scans() && fault.symptoms.iter().any(Anomaly::is_of_missing_gateway) {
-        anomaly.severity = Severity::Warning;
-    }
+    let Finding { losses, differences, window_seconds, anomaly } = finding;
     fault.last_seen_ms = now_ms;
-    // A long window goes on showing a fault that is over, and the group's ordinary losses must not revive it.
-    if fault.state == FaultState::Active || *window_seconds <= fault.window_seconds.max(60) {
-        let last_ms = if losses.last_ms == 0 { now_ms } else { losses.last_ms };
-        fault.last_loss_ms = fault.last_loss_ms.max(last_ms).min(now_ms);
-    }
     fault.severity = fault.severity.max(anomaly.severity);
     fault.window_seconds = fault.window_seconds.min(*window_seconds);
     count_users(fault, finding);
     let is_cause =
         add_symptom(&mut fault.symptoms, Anomaly { first_seen_ms: now_ms, last_seen_ms: now_ms, ..anomaly.clone() });
+    if anomaly.severity > Severity::Notice && !fault.journeys.contains(&Journey::of(anomaly.step)) {
+        fault.journeys.push(Journey::of(anomaly.step));
+    }
     if is_cause {
-        fault.cause = circumstances.cause(anomaly);
-        fault.next_step = circumstances.next_step(anomaly, fault.started_ms);
+        fault.cause = anomaly.cause();
+        fault.next_step = anomaly.next_step();
         fault.differences.clone_from(differences);
     }
     if !losses.tickets.is_empty() && (is_cause || fault.tickets.is_empty()) {
@@ -130,16 +139,28 @@ fn add_finding(fault: &mut Fault, finding: &Finding, now_ms: u64) {
 }
 
 fn count_users(fault: &mut Fault, finding: &Finding) {
-    let Finding { anomaly, losses, circumstances, .. } = finding;
+    let Finding { anomaly, losses, .. } = finding;
     let known = fault.user_hashes.count();
     fault.user_hashes.add(&losses.user_hashes);
     let people = fault.user_hashes.people();
-    fault.users = if circumstances.restart_ms > fault.detected_ms {
-        // The history keeps only numbers, in which a user who retries counts once a minute.
+    fault.users = if fault.users > 0
+        && losses.other_users > 0
+        && losses.sources.0.values().all(|count| *count < losses.other_users)
+    {
+        // After a restart there are only numbers, in which a user who retries counts once a minute.
         fault.users.saturating_add(fault.user_hashes.count().saturating_sub(known))
     } else {
-        fault.users.max(people).max(if anomaly.total == 0 { losses.users() } else { anomaly.count })
+        fault.users.max(people).max(if anomaly.total == 0 || anomaly.severity == Severity::Notice {
+            losses.users()
+        } else {
+            anomaly.count
+        })
     };
+}
+
+/// 1 for sign-outs, which have no total.
+fn share(anomaly: &Anomaly) -> f64 {
+    anomaly.count as f64 / anomaly.total.max(anomaly.count).max(1) as f64
 }
 
 /// Keeps each symptom's worst figures. Returns whether `new` now gives the fault its cause.
@@ -152,7 +173,8 @@ fn add_symptom(symptoms: &mut Vec<Anomaly>, mut new: Anomaly) -> bool {
         let is_better =
             rank(&new) > rank(cause) && (new.count >= cause.count / 2 || new.directness() > cause.directness());
         let is_worse = match cause.reason == new.reason {
-            true => new.count > cause.count,
+            // After the end, a long window has all of the losses, but no longer their rate.
+            true => new.count > cause.count && share(&new) >= 0.9 * share(cause),
             false => new.count / 2 > cause.count && new.directness() >= cause.directness(),
         };
         // One refusal at several steps is told by the step with the most users.
@@ -186,18 +208,38 @@ fn add_symptom(symptoms: &mut Vec<Anomaly>, mut new: Anomaly) -> bool {
     is_cause
 }
 
-fn advance(fault: &mut Fault, now_ms: u64) {
-    let gap_ms = fault.last_loss_ms.saturating_sub(fault.started_ms) / fault.users.max(10);
+/// For each window in which the fault's group made attempts, shortest first: the log-likelihood that the group now
+/// fails as usual, and not as it did during the fault.
+fn recovery_gains(fault: &Fault, windows: &[&Analysis]) -> impl Iterator<Item = f64> {
+    let cause = fault.symptoms.first().filter(|cause| cause.total > 0 && cause.directness() > 1);
+    windows.iter().filter_map(move |window| {
+        let cause = cause?;
+        let group = window.names.key(&cause.labels);
+        let counts = || window.rows(cause.step).filter(|(key, _)| group.contains(key)).map(|(_, count)| count);
+        let lost =
+            sum(counts().flat_map(|it| &it.losses).filter(|it| it.reason == cause.reason).map(|it| it.users())) as f64;
+        let succeeded = sum(counts().map(|it: &StepCount| it.succeeded)) as f64;
+        let [usual, faulty] =
+            [cause.expected, cause.count].map(|count| (count as f64 / cause.total as f64).clamp(0.001, 0.999));
+        (lost + succeeded > 0.0)
+            .then(|| lost * libm::log(usual / faulty) + succeeded * libm::log((1.0 - usual) / (1.0 - faulty)))
+    })
+}
+
+fn advance(fault: &mut Fault, windows: &[&Analysis], now_ms: u64) {
     let quiet_ms = FAULT_QUIET_MS.max(1_000 * u64::from(fault.window_seconds));
+    let gap_ms = fault.last_loss_ms.saturating_sub(fault.started_ms) / fault.users.max(3);
+    let without_loss_ms = now_ms.saturating_sub(fault.last_loss_ms);
+    // A longer window has the successes from before the fault.
+    let recent = &windows[..windows
+        .partition_point(|it| 1_000 * u64::from(it.snapshot.window_seconds) < now_ms.saturating_sub(fault.started_ms))];
+    let has_recovered = recovery_gains(fault, recent).take(2).any(|gain| gain >= RECOVERY_GAIN_MIN);
     // A time in the future comes from a clock that has been corrected since.
-    fault.state = if now_ms.abs_diff(fault.last_seen_ms) >= quiet_ms {
+    if now_ms.abs_diff(fault.last_seen_ms) >= quiet_ms || (has_recovered && without_loss_ms >= RESOLVED_MS) {
+        fault.state = FaultState::Ended;
         fault.ended_ms = fault.last_loss_ms.min(now_ms);
-        FaultState::Ended
-    } else if now_ms.saturating_sub(fault.last_loss_ms)
-        >= RECOVERING_GAPS.saturating_mul(gap_ms).clamp(RECOVERING_MS, quiet_ms)
+    } else if has_recovered || without_loss_ms >= RECOVERING_GAPS.saturating_mul(gap_ms).clamp(RECOVERING_MS, quiet_ms)
     {
-        FaultState::Recovering
-    } else {
-        FaultState::Active
-    };
+        fault.state = FaultState::Recovering;
+    }
 }

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::merge::add_counts;
-use crate::recorder::{Observation, common_platform};
-use crate::snapshot::Segment;
+use crate::funnel::Segment;
 use crate::sources::Sources;
+use crate::steps::labels::common_platform;
+use crate::steps::{Attempt, Step, StepCount, StepResult};
 
 /// The outcomes of the pairings in one arm.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -18,10 +18,10 @@ pub struct ArmCounts {
 
 impl ArmCounts {
     pub fn add(&mut self, other: &Self) {
-        add_counts(&mut self.counts, &other.counts);
+        self.counts.add(&other.counts);
         self.link_sources.add(&other.link_sources);
         for (platform, counts) in &other.platforms {
-            add_counts(self.platforms.entry(platform.clone()).or_default(), counts);
+            self.platforms.entry(platform.clone()).or_default().add(counts);
         }
     }
 }
@@ -45,46 +45,28 @@ pub type ArmId = (u64, u32, bool);
 #[derive(Debug, Default)]
 pub struct TrialLedger {
     arms: BTreeMap<ArmId, ArmCounts>,
-    /// Counts that are not due yet, by their second.
-    future: BTreeMap<(u64, ArmId), ArmCounts>,
 }
 
 impl TrialLedger {
-    /// Counts what `sources` caused, as if it happened `delay_ms` from now.
-    pub fn record(
-        &mut self,
-        now_ms: u64,
-        delay_ms: u64,
-        (arm, platform): (ArmId, &str),
-        observations: &[Observation],
-        sources: &[u32],
-    ) {
-        self.advance(now_ms);
-        let counts = match delay_ms {
-            0 => self.arms.entry(arm).or_default(),
-            _ => self.future.entry((now_ms.saturating_add(delay_ms).div_ceil(1_000), arm)).or_default(),
-        };
-        for observation in observations.iter().filter(|it| !matches!(it, Observation::Latency { .. })) {
-            observation.add_to(&mut counts.counts, sources);
-            observation.add_to(counts.platforms.entry(common_platform(platform).to_owned()).or_default(), sources);
+    pub fn record(&mut self, arm: ArmId, platform: &str, step: Step, result: StepResult, attempt: &Attempt) {
+        let sources = Sources::of(&Vec::from_iter(attempt.sources()));
+        let mut count = StepCount { step, ..StepCount::default() };
+        count.record(0, result, attempt);
+        count.durations.clear();
+        // Unlike a group of users, the guardrail also sets one account aside.
+        count.losses.iter_mut().for_each(|loss| loss.sources = sources.clone());
+        let counts = self.arms.entry(arm).or_default();
+        counts.counts.add_step(&count);
+        counts.platforms.entry(common_platform(platform).to_owned()).or_default().add_step(&count);
+        if step == Step::Link && count.succeeded > 0 {
+            counts.link_sources.add(&sources);
         }
-        if observations.contains(&Observation::Linked) {
-            counts.link_sources.add(&Sources::of(sources));
-        }
-    }
-
-    pub fn counts(&mut self, now_ms: u64, arm: ArmId) -> ArmCounts {
-        self.advance(now_ms);
-        self.arms.get(&arm).cloned().unwrap_or_default()
-    }
-
-    fn advance(&mut self, now_ms: u64) {
-        while let Some(due) = self.future.first_entry().filter(|due| due.key().0 <= now_ms / 1_000) {
-            let ((_, arm), counts) = due.remove_entry();
-            self.arms.entry(arm).or_default().add(&counts);
-        }
-        while self.arms.len() > 2 * STAGES_KEPT {
+        if self.arms.len() > 2 * STAGES_KEPT {
             self.arms.pop_first();
         }
+    }
+
+    pub fn counts(&self, arm: ArmId) -> ArmCounts {
+        self.arms.get(&arm).cloned().unwrap_or_default()
     }
 }

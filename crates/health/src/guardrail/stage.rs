@@ -1,8 +1,9 @@
 //! Judges a stage by all of its outcomes.
 
 use super::{CANDIDATE_FAILURES_MIN, Counts, TrialCounts, evaluate};
+use crate::funnel::{ReasonCount, Segment};
 use crate::outcome::{Outcome, sum};
-use crate::snapshot::{ReasonCount, Segment, Stage};
+use crate::snapshot::Stage;
 use crate::sources::to_set_aside;
 
 /// Largest share of a stage's devices, and of those on any one platform, that its policy may refuse for an expected

@@ -1,13 +1,17 @@
 //! Seeded simulations of rollouts. With `--nocapture` they print the rates of detection and of false alarms.
 
+use kindred_wire::reason::Reason;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use rand_distr::{Binomial, Distribution as _};
 
 use super::*;
+use crate::funnel::{ReasonCount, Segment};
 use crate::outcome::Outcome;
-use crate::recorder::Observation;
-use crate::snapshot::{ReasonCount, Segment, Stage};
+use crate::snapshot::Stage;
+use crate::steps::{Attempt, LossReason, Step, StepResult};
+
+type Observation = (Step, StepResult);
 
 fn binomial(rng: &mut StdRng, trials: u64, chance: f64) -> u64 {
     Binomial::new(trials, chance).unwrap().sample(rng)
@@ -165,16 +169,21 @@ fn run_stage(expected: &[&str], is_old: bool, user: impl Fn(u32, bool) -> (u32, 
     for (number, is_candidate) in (0..200).map(|number| (number / 2, number % 2 == 0)) {
         let (account, observations) = user(number, is_candidate);
         let platform = if number < 30 { "web" } else { "windows" };
-        ledger.record(0, 0, ((1, 0, is_candidate), platform), &observations, &[account]);
+        for (step, result) in observations {
+            ledger.record((1, 0, is_candidate), platform, step, result, &Attempt::new(&[account], &[]));
+        }
     }
-    let [candidate, control] = [true, false].map(|is_candidate| ledger.counts(0, (1, 0, is_candidate)));
+    let [candidate, control] = [true, false].map(|is_candidate| ledger.counts((1, 0, is_candidate)));
     let expected_reasons: Vec<_> = expected.iter().map(|reason| (*reason).to_owned()).collect();
     let plan = StagePlan { percent: 50, stages: 2, expected_reasons: &expected_reasons, selects_old_versions: is_old };
     assess(&TrialCounts { candidate, control, ..TrialCounts::default() }, &plan)
 }
 
-const LINKS: [Observation; 4] = [Observation::Opened, Observation::Approved, Observation::Linked, Observation::ScanDue];
-const OUTDATED: Observation = Observation::Failed(Stage::Open, "CLIENT_OUTDATED");
+const SUCCESS: StepResult = StepResult::Succeeded(None);
+const OPENED: Observation = (Step::Open, SUCCESS);
+const ANSWERED: Observation = (Step::Answer, SUCCESS);
+const LINKS: [Observation; 4] = [OPENED, ANSWERED, (Step::Approve, SUCCESS), (Step::Link, SUCCESS)];
+const OUTDATED: Observation = (Step::Open, StepResult::Lost(LossReason::Refused(Reason::ClientOutdated)));
 
 #[test]
 fn expected_refusals_are_shown_and_capped() {
@@ -197,7 +206,7 @@ fn expected_refusals_are_shown_and_capped() {
         false => (number, LINKS.into()),
     });
     assert_eq!((on_web.refused_share, on_web.breach), (0.3, Some(Breach::Refusals)));
-    let diluted = refusing(100, false, &[Observation::Opened; 9]);
+    let diluted = refusing(100, false, &[OPENED; 9]);
     assert_eq!((diluted.refused_share, diluted.breach), (0.1, Some(Breach::Refusals)));
 }
 
@@ -242,13 +251,16 @@ fn owners_who_deny_or_give_up_in_both_arms_rarely_halt_a_rollout() {
 #[test]
 fn a_policy_that_makes_owners_deny_or_give_up_is_rolled_back() {
     for (outcome, ending) in [
-        (Outcome::Denied, Observation::Declined(Stage::Approve, "TICKET_DENIED")),
-        (Outcome::ScanUnfinished, Observation::Unfinished(Stage::Approve, "TICKET_EXPIRED")),
+        (
+            Outcome::Denied,
+            vec![OPENED, ANSWERED, (Step::Approve, StepResult::Lost(LossReason::Declined(Reason::TicketDenied)))],
+        ),
+        (Outcome::ScanUnfinished, vec![OPENED, (Step::Answer, StepResult::Lost(LossReason::NoAnswer))]),
     ] {
         let giving_up = |percent: u32| {
-            run_stage(&["TICKET_EXPIRED"], false, |number, is_candidate| {
+            run_stage(&["NO_ANSWER"], false, |number, is_candidate| {
                 match number < if is_candidate { percent } else { 10 } {
-                    true => (number, vec![Observation::Opened, Observation::ScanDue, ending]),
+                    true => (number, ending.clone()),
                     false => (number, LINKS.into()),
                 }
             })

@@ -7,7 +7,7 @@
 //! most [`HISTORY_BYTES_MAX`].
 
 mod baseline;
-mod renewals;
+
 #[cfg(test)]
 mod tests;
 
@@ -18,16 +18,15 @@ use std::sync::Arc;
 use kindred_wire::pb::status::v1 as pb;
 use prost::Message as _;
 
-pub use self::renewals::RenewalSchedule;
 use crate::limits::{
     HISTORY_BYTES_MAX, HISTORY_DETAILED_SECONDS, HISTORY_INTERVAL_SECONDS, HISTORY_KEPT_SECONDS, LONG_INTERVAL_SECONDS,
     RECORD_BYTES_MAX,
 };
-use crate::merge::{self, Segments};
+use crate::merge;
 use crate::outcome::sum;
-use crate::snapshot::{Interval, SessionCount, Snapshot};
-use crate::sources::Sources;
-use crate::steps::{GroupTable, Loss, StepCount};
+use crate::snapshot::Snapshot;
+
+use crate::steps::{GroupTable, Labels, Loss, StepCount, UserGroup, totals};
 
 const MINUTE_MS: u64 = 1_000 * LONG_INTERVAL_SECONDS as u64;
 const QUARTER_MS: u64 = 1_000 * HISTORY_INTERVAL_SECONDS as u64;
@@ -111,7 +110,7 @@ impl History {
         period: Range<u64>,
     ) -> impl DoubleEndedIterator<Item = Snapshot> + use<'a> {
         let decoded = self.within(node, period).filter_map(|(_, record)| pb::Snapshot::decode(&*record.bytes).ok());
-        decoded.map(Snapshot::from)
+        decoded.map(crate::legacy::from_record)
     }
 
     /// The counts of each node that has records in `period`, which must come from [`align`].
@@ -119,8 +118,7 @@ impl History {
         let mut nodes: Vec<_> = self.records.keys().map(|id| id.node.as_str()).collect();
         nodes.dedup();
         nodes.retain(|node| self.within(node, period.clone()).next().is_some());
-        // Both lists of segments can be rebuilt from the finer one.
-        nodes.into_iter().map(|node| Snapshot { segments: Vec::new(), ..self.counts(node, period.clone()) }).collect()
+        nodes.into_iter().map(|node| self.counts(node, period.clone())).collect()
     }
 
     fn counts(&self, node: &str, period: Range<u64>) -> Snapshot {
@@ -132,7 +130,7 @@ impl History {
                 *age_seconds = seconds(age_ms - age_ms % step_ms);
                 age_ms < period.end - period.start
             };
-            part.series.retain_mut(|interval| move_to_period(&mut interval.age_seconds));
+
             part.step_series.retain_mut(|interval| move_to_period(&mut interval.age_seconds));
             part
         });
@@ -162,11 +160,11 @@ pub fn combine(parts: impl IntoIterator<Item = Snapshot>, period: &Range<u64>) -
     let size = |part: &Snapshot| {
         let events =
             (part.anomalies.len() + part.operator_actions.len() + part.faults.len() + part.markers.len()) as u64;
-        let counts = part.finest_segments().iter().map(merge::volume).chain(part.sessions.iter().map(|it| it.count));
+
         let steps = part.groups.iter().flat_map(|group| &group.steps).map(StepCount::attempts);
         let updates =
             part.faults.iter().map(|fault| fault.last_seen_ms.saturating_sub(fault.detected_ms) + fault.state as u64);
-        sum(counts.chain(steps).chain(updates).chain([events]))
+        sum(steps.chain(updates).chain([events]))
     };
     let mut fullest = BTreeMap::<String, Snapshot>::new();
     for part in parts {
@@ -175,13 +173,8 @@ pub fn combine(parts: impl IntoIterator<Item = Snapshot>, period: &Range<u64>) -
             *known = part;
         }
     }
-    let step_ms = step_ms(period);
-    let ages = (0..(period.end - period.start).div_ceil(step_ms)).map(|step| seconds(step * step_ms));
-    let series = ages.map(|age_seconds| Interval { age_seconds, ..Interval::default() }).collect();
     let nodes_reporting = fullest.keys().cloned().collect();
-    let mut merged = merge::merge(fullest.into_values().chain([Snapshot { series, ..Snapshot::default() }]));
-    crate::legacy::remove_steps(&mut merged);
-    of_period(Snapshot { nodes_reporting, ..merged }, period)
+    of_period(Snapshot { nodes_reporting, ..merge::merge(fullest.into_values()) }, period)
 }
 
 fn of_period(snapshot: Snapshot, period: &Range<u64>) -> Snapshot {
@@ -190,6 +183,24 @@ fn of_period(snapshot: Snapshot, period: &Range<u64>) -> Snapshot {
 
 fn seconds(ms: u64) -> u32 {
     u32::try_from(ms / 1_000).unwrap_or(u32::MAX)
+}
+
+/// Ends a period at the present, if its last minute is still in progress.
+pub fn cut_at(mut snapshot: Snapshot, now_ms: u64) -> Snapshot {
+    let cut = seconds(snapshot.taken_at_ms.saturating_sub(now_ms).next_multiple_of(1_000)).min(snapshot.window_seconds);
+    let ages = snapshot.step_series.iter_mut().map(|it| &mut it.age_seconds);
+    ages.chain(snapshot.funnel.series.iter_mut().map(|it| &mut it.age_seconds))
+        .for_each(|age| *age = age.saturating_sub(cut));
+    Snapshot {
+        taken_at_ms: snapshot.taken_at_ms - 1_000 * u64::from(cut),
+        window_seconds: snapshot.window_seconds - cut,
+        ..snapshot
+    }
+}
+
+/// The length of the intervals of a period.
+pub fn step_seconds(period: &Range<u64>) -> u32 {
+    seconds(step_ms(period))
 }
 
 fn step_ms(period: &Range<u64>) -> u64 {
@@ -210,16 +221,8 @@ fn identify(bytes: &[u8]) -> Option<RecordId> {
     is_aligned.then_some(RecordId { node, start_ms, end_ms: record.taken_at_ms })
 }
 
-/// Names fewer and fewer segments, apps and events until the record fits.
+/// Names fewer and fewer groups and events until the record fits.
 fn encode(node: &str, counts: &Snapshot) -> Vec<u8> {
-    let mut segments = Segments::new();
-    merge::add_segments(&mut segments, counts.finest_segments());
-    for segment in segments.values_mut() {
-        segment.latency.clear();
-        merge::forget_sources(segment);
-    }
-    let mut busiest: Vec<_> = counts.sessions.iter().collect();
-    busiest.sort_by_key(|count| std::cmp::Reverse(count.count));
     let mut groups = GroupTable::default();
     groups.add_groups(&counts.groups);
     let mut label_totals = GroupTable::default();
@@ -231,32 +234,26 @@ fn encode(node: &str, counts: &Snapshot) -> Vec<u8> {
             taken_at_ms: counts.taken_at_ms,
             window_seconds: counts.window_seconds,
             nodes_reporting: vec![node.to_owned()],
-            series: counts.series.clone(),
+
             step_series: counts.step_series.clone(),
-            counts_steps: counts.counts_steps,
+
             faults: counts.faults.iter().rev().take(named_max.max(4)).cloned().collect(),
             markers: counts.markers.iter().take(named_max.max(8)).cloned().collect(),
-            sign_outs: counts.sign_outs.clone(),
+
             anomalies: counts.anomalies.iter().take(named_max.max(8)).cloned().collect(),
             operator_actions: counts.operator_actions.iter().take(named_max.max(8)).cloned().collect(),
             ..Snapshot::default()
         };
-        if named_max == 0 {
-            // Even the overflow segments are too many.
-            record.approver_segments = vec![merge::total(segments.values())];
-            return pb::Snapshot::from(record).encode_to_vec();
-        }
-        record.approver_segments = merge::bounded(segments.clone(), named_max);
         record.groups = groups.clone().bounded(0, named_max);
+        if named_max == 0 {
+            // Even the groups without app versions are too many.
+            record.groups = vec![UserGroup { labels: Labels::default(), steps: totals(&record.groups) }];
+        }
         record.label_totals = label_totals.clone().busiest(named_max);
         let steps = record.groups.iter_mut().chain(&mut record.label_totals).flat_map(|group| &mut group.steps);
         steps.flat_map(StepCount::losses_mut).for_each(Loss::anonymize);
-        for count in &busiest {
-            let count = SessionCount { sources: Sources::default(), ..(*count).clone() };
-            merge::add_session_count_within(&mut record.sessions, &count, named_max);
-        }
         let bytes = pb::Snapshot::from(record).encode_to_vec();
-        if bytes.len() <= RECORD_BYTES_MAX {
+        if bytes.len() <= RECORD_BYTES_MAX || named_max == 0 {
             return bytes;
         }
         named_max = named_max * 3 / 4;

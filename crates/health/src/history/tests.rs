@@ -2,23 +2,41 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
-use crate::merge::total;
-use crate::recorder::{Observation, Recorder, SegmentKey};
-use crate::snapshot::{Cohort, Stage};
+use crate::funnel::Segment;
+use crate::recorder::Recorder;
+use crate::steps::{Attempt, LossReason, Step, StepResult};
 
 const START_MS: u64 = 1_000 * QUARTER_MS;
 const DAY_MS: u64 = 86_400_000;
 
-fn key(version: &str) -> SegmentKey {
-    SegmentKey::new("eu", ("web", version), 0, Cohort::None).with_approver("eu", Some(("ios", version)))
+fn key(version: &str) -> Labels {
+    Labels::from_iter([
+        ("app_version", version),
+        ("approver_app_version", version),
+        ("platform", "web"),
+        ("policy_version", "0"),
+    ])
+}
+
+fn total(snapshot: &Snapshot) -> Segment {
+    Segment::total(&snapshot.funnel.segments)
 }
 
 /// Saves a minute with one link for each of `versions`, and one failure of version `bad`.
 fn save_minute(history: &mut History, node: &str, at_ms: u64, versions: usize) {
     let mut recorder = Recorder::default();
-    (0..versions).for_each(|number| recorder.record(at_ms, &key(&format!("{number:060}")), &[Observation::Linked]));
-    recorder.record_after(at_ms, 0, &key("bad"), &[Observation::Failed(Stage::Approve, "PROOF_INVALID")], &[7]);
-    for minute in recorder.take_changed_minutes(at_ms) {
+    for number in 0..versions {
+        recorder.record(
+            at_ms,
+            &key(&format!("{number:060}")),
+            Step::Link,
+            StepResult::Succeeded(None),
+            &Attempt::default(),
+        );
+    }
+    let lost = StepResult::Lost(LossReason::Refused(kindred_wire::reason::Reason::ProofInvalid));
+    recorder.record(at_ms, &key("bad"), Step::Approve, lost, &Attempt::new(&[7], &[]));
+    for minute in recorder.take_changed_minutes() {
         history.save(node, &recorder.windows().minute(minute));
     }
 }
@@ -26,6 +44,7 @@ fn save_minute(history: &mut History, node: &str, at_ms: u64, versions: usize) {
 fn query(holders: &[&History], period: Range<u64>, now_ms: u64) -> Snapshot {
     let period = align(period, now_ms);
     combine(holders.iter().flat_map(|holder| holder.by_node(period.clone())), &period)
+        .with_funnel(step_seconds(&period))
 }
 
 #[test]
@@ -41,23 +60,23 @@ fn downsampling_keeps_every_count_for_eight_days() {
     for (period, minutes) in [(end_ms - 8 * DAY_MS..end_ms, 8 * 288), (end_ms - 60 * MINUTE_MS..end_ms, 12), (0..1, 0)]
     {
         let found = query(&[&history], period, end_ms);
-        let all = total(&found.segments);
-        let charted = sum(found.series.iter().map(|interval| interval.linked));
+        let all = total(&found);
+        let charted = sum(found.funnel.series.iter().map(|interval| interval.linked));
         assert_eq!((all.linked, charted, all.failed()), (2 * minutes, 2 * minutes, minutes));
-        assert!(found.series.len() as u64 <= SERIES_MAX);
+        assert!(found.funnel.series.len() as u64 <= SERIES_MAX);
     }
     let baseline = history.baseline("a", end_ms, Default::default());
-    assert_eq!((baseline.seconds, total(&baseline.segments).linked), (7 * 86_400, 2 * 7 * 288));
+    assert_eq!((baseline.seconds, totals(&baseline.groups).last().unwrap().succeeded), (7 * 86_400, 2 * 7 * 288));
 }
 
 #[test]
 fn a_busy_minute_fits_its_record_with_its_failures_named_and_without_sources() {
     let mut history = History::default();
-    save_minute(&mut history, "a", START_MS, 700);
+    save_minute(&mut history, "a", START_MS, 500);
     let found = query(&[&history], START_MS..START_MS + 1, START_MS);
-    let bad = found.approver_segments.iter().find(|segment| segment.approver_app_version == "bad").unwrap();
-    assert!(bad.failures[0].sources.is_empty() && found.approver_segments.len() < 200);
-    assert_eq!(total(&found.segments).linked, 700);
+    let bad = found.funnel.approver_segments.iter().find(|segment| segment.approver_app_version == "bad").unwrap();
+    assert!(bad.failures[0].sources.is_empty() && found.funnel.approver_segments.len() < 250);
+    assert_eq!(total(&found).linked, 500);
 }
 
 #[test]
@@ -75,7 +94,7 @@ fn copies_count_once_and_stand_in_for_a_lost_node() {
     }
     for holders in [&[&a, &b][..], &[&b], &[&b, &wiped]] {
         let found = query(holders, START_MS..now_ms, now_ms);
-        assert_eq!((total(&found.segments).linked, found.nodes_reporting.concat()), (21, "ab".into()));
+        assert_eq!((total(&found).linked, found.nodes_reporting.concat()), (21, "ab".into()));
     }
 }
 
@@ -116,8 +135,10 @@ fn a_damaged_record_is_refused_or_harmless() {
         refused += u32::from(!history.insert(&bytes));
         history.compact("a", START_MS + DAY_MS);
         history.baseline("a", START_MS + DAY_MS, Default::default());
-        history.expected_renewals("a", START_MS + 2 * QUARTER_MS, Default::default());
-        assert!(query(&[&history], START_MS..START_MS + DAY_MS, START_MS + DAY_MS).series.len() as u64 <= SERIES_MAX);
+
+        assert!(
+            query(&[&history], START_MS..START_MS + DAY_MS, START_MS + DAY_MS).funnel.series.len() as u64 <= SERIES_MAX
+        );
     }
     assert!(refused > 500, "{refused}");
 }

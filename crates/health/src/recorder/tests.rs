@@ -1,39 +1,25 @@
+use kindred_wire::reason::Reason;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::retries::{GraceQueue, RecentKeys, RecentValues};
 use super::*;
+use crate::funnel::Segment;
+use crate::latency;
 use crate::limits::*;
-use crate::snapshot::Cohort;
+use crate::steps::LossReason;
+use crate::steps::labels::{UNKNOWN, label};
 
-const FAILED: Observation = Observation::Failed(Stage::Open, "CLIENT_OUTDATED");
+const SUCCESS: StepResult = StepResult::Succeeded(None);
+const FAILED: StepResult = StepResult::Lost(LossReason::Refused(Reason::ClientOutdated));
 
-fn key(platform: &str, app_version: &str) -> SegmentKey {
-    SegmentKey::new("eu", (platform, app_version), 0, Cohort::None)
+fn record(recorder: &mut Recorder, now_ms: u64, version: &str, step: Step, result: StepResult) {
+    let labels = Labels::from_iter([("app_version", version), ("platform", "web"), ("policy_version", "0")]);
+    recorder.record(now_ms, &labels, step, result, &Attempt::default());
 }
 
-fn total(snapshot: &Snapshot) -> Segment {
-    merge::total(&snapshot.segments)
-}
-
-fn named(recorder: &Recorder, now_ms: u64, window_seconds: u32, app_version: &str) -> Segment {
-    let segments = recorder.windows().snapshot(now_ms, window_seconds).segments;
-    segments.into_iter().find(|segment| segment.app_version == app_version).unwrap_or_default()
-}
-
-fn random_observation(rng: &mut StdRng) -> Observation {
-    let stage = [Stage::Open, Stage::Scan, Stage::Link, Stage::History][rng.random_range(0..4)];
-    let reason = ["A", "B", "C"][rng.random_range(0..3)];
-    [
-        Observation::Opened,
-        Observation::Scanned,
-        Observation::Approved,
-        Observation::Linked,
-        Observation::HistoryComplete,
-        Observation::Failed(stage, reason),
-        Observation::Declined(stage, reason),
-        Observation::Latency { stage, ms: rng.random_range(0..100_000) },
-    ][rng.random_range(0..8)]
+fn snapshot(recorder: &Recorder, now_ms: u64, window_seconds: u32) -> Snapshot {
+    recorder.windows().snapshot(now_ms, window_seconds).with_funnel(Windows::interval_seconds(window_seconds))
 }
 
 #[test]
@@ -41,13 +27,13 @@ fn a_count_stays_for_the_window_and_leaves_within_one_interval() {
     for (window, interval) in [(10, 10), (25, 15), (300, 10), (301, 119), (3_600, 60)] {
         for at_ms in [0, 9_999, 59_999, 7_200_000] {
             let mut recorder = Recorder::default();
-            recorder.record(at_ms, &key("web", "1"), &[Observation::Opened]);
-            recorder.record_sign_out(at_ms, "SELF_LOGOUT");
+            record(&mut recorder, at_ms, "1", Step::Open, SUCCESS);
+            record(&mut recorder, at_ms, "1", Step::SignOut, StepResult::Lost(LossReason::SignedOut("SELF_LOGOUT")));
             for (after_seconds, expected) in [(0, 1), (window, 1), (window + interval, 0)] {
                 let now_ms = at_ms + 1_000 * u64::from(after_seconds);
-                recorder.record(now_ms, &key("web", "1"), &[Observation::Scanned]);
-                let snapshot = recorder.windows().snapshot(now_ms, window);
-                let counts = (total(&snapshot).opened, snapshot.sign_outs.values().sum());
+                record(&mut recorder, now_ms, "1", Step::Scan, SUCCESS);
+                let funnel = snapshot(&recorder, now_ms, window).funnel;
+                let counts = (Segment::total(&funnel.segments).opened, funnel.sign_outs.values().sum());
                 assert_eq!(counts, (expected, expected), "window {window}, at {at_ms}, after {after_seconds}");
             }
         }
@@ -57,58 +43,36 @@ fn a_count_stays_for_the_window_and_leaves_within_one_interval() {
 #[test]
 fn the_series_has_every_interval_oldest_first() {
     let mut recorder = Recorder::default();
-    recorder.record(105_000, &key("web", "1"), &[Observation::Opened, FAILED]);
-    recorder.record(121_000, &key("ios", "1"), &[Observation::Linked, Observation::Failed(Stage::History, "X")]);
-    let series = recorder.windows().snapshot(125_000, 30).series;
+    record(&mut recorder, 105_000, "1", Step::Open, SUCCESS);
+    record(&mut recorder, 105_000, "1", Step::Open, FAILED);
+    record(&mut recorder, 121_000, "2", Step::Link, SUCCESS);
+    record(&mut recorder, 121_000, "2", Step::History, FAILED);
+    let series = snapshot(&recorder, 125_000, 30).funnel.series;
     let rows: Vec<_> = series.iter().map(|row| (row.age_seconds, row.opened, row.linked, row.failed)).collect();
-    assert_eq!(rows, [(30, 0, 0, 0), (20, 1, 0, 1), (10, 0, 0, 0), (0, 0, 1, 0)]);
+    assert_eq!(rows, [(20, 1, 0, 1), (10, 0, 0, 0), (0, 0, 1, 0)]);
 }
 
 #[test]
-fn a_flood_of_invented_strings_leaves_real_segments_named() {
+fn a_flood_of_invented_versions_loses_no_count_and_leaves_those_that_link_named() {
     let mut recorder = Recorder::default();
-    let mut invented = 0;
-    // 500 invented segments a second fill the table first. Each real one has one event a second.
-    for second in 0..90 {
-        for _ in 0..500 {
-            invented += 1;
-            recorder.record(second * 1_000, &key(&format!("p{invented}"), &format!("v{invented}")), &[FAILED]);
-        }
-        recorder.record(second * 1_000, &key("web", "busy"), &[Observation::Linked]);
-        if second >= 50 {
-            recorder.record(second * 1_000, &key("web", "new"), &[FAILED]);
+    for number in 0..45_000 {
+        record(&mut recorder, 2 * number, &format!("v{number}"), Step::Open, FAILED);
+        if number % 500 == 499 {
+            record(&mut recorder, 2 * number, "real", Step::Link, SUCCESS);
         }
     }
-    assert!(named(&recorder, 89_000, 300, "busy").linked >= 88);
-    assert_eq!(named(&recorder, 89_000, 10, "new").failed(), 20, "a new version that only fails gets in");
-    let slices = recorder.windows.short.0.iter().chain(&recorder.windows.long.0);
-    assert!(slices.into_iter().all(|(_, slice)| slice.segments.len() <= SEGMENTS_TRACKED_MAX + 2));
     for window in [300, 3_600] {
-        let snapshot = recorder.windows().snapshot(89_000, window);
-        assert!(snapshot.segments.len() <= SNAPSHOT_SEGMENTS_MAX + 2);
-        assert_eq!((total(&snapshot).failed(), total(&snapshot).linked), (invented + 40, 90));
+        let segments = snapshot(&recorder, 90_000, window).funnel.segments;
+        assert!(segments.len() <= SNAPSHOT_GROUPS_MAX + 1);
+        assert_eq!(Segment::total(&segments).failed(), 45_000);
+        assert_eq!(segments.iter().find(|it| it.app_version == "real").unwrap().linked, 90);
     }
-}
-
-#[test]
-fn a_past_flood_loses_its_place() {
-    let mut recorder = Recorder::default();
-    for number in 0..100 * SEGMENTS_TRACKED_MAX {
-        recorder.record(0, &key("web", &(number % SEGMENTS_TRACKED_MAX).to_string()), &[Observation::Opened]);
-    }
-    recorder.record(1_000, &key("Web", "quiet"), &[Observation::Opened]);
-    let other = named(&recorder, 1_000, 10, OTHER);
-    assert_eq!((other.platform.as_str(), other.region.as_str(), other.opened), ("web", "eu", 1));
-    recorder.record(480_000, &key("Web", "quiet"), &[Observation::Opened]);
-    assert_eq!(named(&recorder, 480_000, 10, "quiet").opened, 1);
 }
 
 #[test]
 fn old_intervals_are_dropped() {
     let mut recorder = Recorder::default();
-    for second in 0..8_000 {
-        recorder.record(second * 1_000, &key("web", "1"), &[Observation::Opened]);
-    }
+    (0..8_000).for_each(|second| record(&mut recorder, second * 1_000, "1", Step::Open, SUCCESS));
     assert_eq!((recorder.windows.short.0.len(), recorder.windows.long.0.len()), (31, 61));
 }
 
@@ -118,50 +82,42 @@ fn merging_nodes_equals_counting_on_one() {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut single = Recorder::default();
         let mut nodes = <[Recorder; 3]>::default();
-        let mut expected = Segment::default();
         for now_ms in (0..200_000).step_by(50) {
-            let key = key(["web", "ios"][rng.random_range(0..2)], &rng.random_range(0..versions).to_string());
-            let observations = [Observation::Opened, random_observation(&mut rng)];
-            observations.iter().for_each(|observation| observation.add_to(&mut expected, &[]));
-            single.record(now_ms, &key, &observations);
-            nodes[rng.random_range(0..3)].record(now_ms, &key, &observations);
+            let version = rng.random_range(0..versions).to_string();
+            let step = [Step::Open, Step::Scan, Step::Link, Step::History][rng.random_range(0..4)];
+            let result = [FAILED, StepResult::Succeeded(Some(rng.random_range(0..100_000)))][rng.random_range(0..2)];
+            record(&mut single, now_ms, &version, step, result);
+            record(&mut nodes[rng.random_range(0..3)], now_ms, &version, step, result);
         }
-        let snapshot = |recorder: &Recorder| recorder.windows().snapshot(200_000, 300);
-        let merged = merge::merge(nodes.iter().map(snapshot));
-        let single = snapshot(&single);
-        assert_eq!(merged, merge::merge(nodes.iter().rev().map(snapshot)), "seed {seed}");
-        assert_eq!((total(&merged), &merged.series), (expected, &single.series), "seed {seed}");
-        assert!(merged.segments.len() <= SNAPSHOT_SEGMENTS_MAX + 2, "seed {seed}");
-        assert!(versions > SEGMENTS_TRACKED_MAX || merged.segments == single.segments, "seed {seed}");
+        let of = |recorder: &Recorder| recorder.windows().snapshot(200_000, 300);
+        let merged = merge::merge(nodes.iter().map(of));
+        assert_eq!(merged, merge::merge(nodes.iter().rev().map(of)), "seed {seed}");
+        assert_eq!(merged.step_series, of(&single).step_series, "seed {seed}");
+        let [merged, single] = [merged, of(&single)].map(|it| it.with_funnel(10).funnel.segments);
+        assert_eq!(Segment::total(&merged), Segment::total(&single), "seed {seed}");
+        assert!(versions > GROUPS_MAX || merged == single, "seed {seed}");
     }
 }
 
 #[test]
-fn approvers_split_only_the_finer_list_and_a_flood_of_companions_leaves_them_named() {
+fn a_saved_minute_comes_back() {
     let mut recorder = Recorder::default();
-    for number in 0..4_000 {
-        recorder.record(0, &key("web", &number.to_string()), &[FAILED, FAILED]);
-        let approver = key("ios", "1").with_approver("us", Some(("android", ["8.0", "8.1"][number % 2])));
-        recorder.record(0, &approver, &[Observation::Approved]);
-    }
-    assert_eq!(named(&recorder, 0, 10, "1").approved, 4_000);
-    let mut finest = recorder.windows().snapshot(0, 10).approver_segments;
-    finest.retain(|segment| segment.home_region == "us");
-    let rows: Vec<_> = finest.iter().map(|it| (it.approver_app_version.as_str(), it.approved)).collect();
-    assert_eq!(rows, [("8.0", 2_000), ("8.1", 2_000)]);
-}
-
-#[test]
-fn a_delayed_count_appears_when_it_is_due_and_a_saved_minute_comes_back() {
-    let mut recorder = Recorder::default();
-    recorder.record_after(0, 160_000, &key("web", "1"), &[Observation::ScanDue], &[]);
-    assert_eq!([159_000, 160_000, 240_000].map(|now_ms| named(&recorder, now_ms, 60, "1").scans_due), [0, 1, 0]);
-    assert_eq!([200_000, 200_000].map(|now_ms| recorder.take_changed_minutes(now_ms)), [vec![2], vec![]]);
-
+    record(&mut recorder, 160_000, "1", Step::Link, SUCCESS);
+    assert_eq!([(); 2].map(|()| recorder.take_changed_minutes()), [vec![2], vec![]]);
     let mut restarted = Recorder::default();
-    restarted.record(170_000, &key("web", "1"), &[Observation::ScanDue]);
-    restarted.restore(170_000, &recorder.windows().minute(2));
-    assert_eq!([300, 3_600].map(|window| named(&restarted, 170_000, window, "1").scans_due), [2, 2]);
+    record(&mut restarted, 170_000, "1", Step::Link, SUCCESS);
+    restarted.restore(170_000, recorder.windows().minute(2));
+    assert_eq!([300, 3_600].map(|window| snapshot(&restarted, 170_000, window).succeeded(Step::Link)), [2, 2]);
+}
+
+#[test]
+fn an_attempt_is_due_once_at_its_deadline() {
+    let mut deadlines = Deadlines::default();
+    deadlines.insert('a', 45, "silent");
+    deadlines.insert('b', 20, "silent");
+    *deadlines.get_mut(&'a').unwrap() = "answered";
+    let due = [19, 50, 50, 50].map(|now_ms| deadlines.take_due(now_ms));
+    assert_eq!(due, [None, Some((20, 'b', "silent")), Some((45, 'a', "answered")), None]);
 }
 
 #[test]

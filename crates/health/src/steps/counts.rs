@@ -2,14 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Labels, Step, Users};
+use super::{Labels, LossReason, Step, Users};
 use crate::latency;
 use crate::limits::{SAMPLE_TICKETS_MAX, USER_HASHES_MAX};
 use crate::merge::add;
-use crate::outcome::sum;
+
 use crate::sources::{Sources, is_address};
 
-/// How an attempt at a step ended. Reasons are static, so that they come from a closed set.
+/// How an attempt at a step ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StepResult {
@@ -17,7 +17,7 @@ pub enum StepResult {
     Succeeded(Option<u64>),
     /// The duration in ms of a success that is counted elsewhere.
     Took(u64),
-    Lost(&'static str),
+    Lost(LossReason),
     /// The client told Diagnose of this error.
     Reported(&'static str),
 }
@@ -39,12 +39,8 @@ impl Attempt {
         Self { account: source(false), address: source(true), ticket: ticket.try_into().ok() }
     }
 
-    pub(crate) fn sources(&self) -> impl Iterator<Item = u32> {
+    pub fn sources(&self) -> impl Iterator<Item = u32> {
         self.account.into_iter().chain(self.address)
-    }
-
-    pub(crate) fn ticket(&self) -> Option<[u8; 16]> {
-        self.ticket
     }
 }
 
@@ -74,15 +70,13 @@ pub struct StepCount {
     /// A histogram of [`crate::latency`].
     pub durations: Vec<u64>,
     pub reports: Vec<Loss>,
+    pub last_success_ms: u64,
 }
 
 impl StepCount {
     /// The users who did not succeed, for any reason.
     pub fn lost(&self) -> u64 {
-        let mut users = Users::default();
-        self.losses.iter().for_each(|loss| users.add(&loss.user_hashes));
-        let estimate = sum(self.losses.iter().map(|loss| loss.other_users).chain([users.count()]));
-        estimate.min(sum(self.losses.iter().map(|loss| loss.count)))
+        Loss::users_of(&self.losses)
     }
 
     pub fn attempts(&self) -> u64 {
@@ -93,12 +87,23 @@ impl StepCount {
         match result {
             StepResult::Succeeded(ms) => {
                 add(&mut self.succeeded, 1);
+                self.last_success_ms = now_ms;
                 ms.into_iter().for_each(|ms| latency::record(&mut self.durations, ms));
             }
             StepResult::Took(ms) => latency::record(&mut self.durations, ms),
-            StepResult::Lost(reason) => loss_entry(&mut self.losses, reason).record(now_ms, attempt),
+            StepResult::Lost(reason) => {
+                let loss = loss_entry(&mut self.losses, reason.name());
+                add(&mut loss.declined, reason.is_declined().into());
+                loss.record(now_ms, attempt);
+            }
             StepResult::Reported(error) => loss_entry(&mut self.reports, error).record(now_ms, attempt),
         }
+    }
+
+    /// The times that are known.
+    pub(crate) fn times_mut(&mut self) -> impl Iterator<Item = &mut u64> {
+        let losses = self.losses.iter_mut().chain(&mut self.reports).flat_map(|it| [&mut it.first_ms, &mut it.last_ms]);
+        losses.chain([&mut self.last_success_ms]).filter(|ms| **ms > 0)
     }
 
     pub(crate) fn losses_mut(&mut self) -> impl Iterator<Item = &mut Loss> {
@@ -119,9 +124,21 @@ pub struct Loss {
     pub tickets: Vec<String>,
     pub first_ms: u64,
     pub last_ms: u64,
+    pub declined: u64,
 }
 
 impl Loss {
+    /// The users who have any of the losses.
+    pub fn users_of<'a>(losses: impl IntoIterator<Item = &'a Self>) -> u64 {
+        let mut all = Self::default();
+        for loss in losses {
+            add(&mut all.count, loss.count);
+            add(&mut all.other_users, loss.other_users);
+            all.user_hashes.add(&loss.user_hashes);
+        }
+        all.users()
+    }
+
     pub fn users(&self) -> u64 {
         self.user_hashes.count().saturating_add(self.other_users).min(self.count)
     }
@@ -140,6 +157,7 @@ impl Loss {
 
     pub(crate) fn add(&mut self, other: &Self) {
         add(&mut self.count, other.count);
+        add(&mut self.declined, other.declined);
         add(&mut self.other_users, other.other_users);
         self.user_hashes.add(&other.user_hashes);
         self.sources.add(&other.sources);
@@ -169,7 +187,8 @@ impl Loss {
     /// Keeps only the numbers.
     pub(crate) fn anonymize(&mut self) {
         let reason = std::mem::take(&mut self.reason);
-        *self = Self { reason, count: self.count, other_users: self.users(), ..Self::default() };
+        *self =
+            Self { reason, count: self.count, declined: self.declined, other_users: self.users(), ..Self::default() };
     }
 }
 
@@ -195,6 +214,7 @@ pub(crate) fn add_steps(sum: &mut Vec<StepCount>, steps: &[StepCount]) {
     for other in steps {
         let sum = step_entry(sum, other.step);
         add(&mut sum.succeeded, other.succeeded);
+        sum.last_success_ms = sum.last_success_ms.max(other.last_success_ms);
         latency::add(&mut sum.durations, &other.durations);
         other.losses.iter().for_each(|loss| loss_entry(&mut sum.losses, &loss.reason).add(loss));
         other.reports.iter().for_each(|report| loss_entry(&mut sum.reports, &report.reason).add(report));

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use kindred_wire::labels::{ClientLabels, STANDARD_LABELS};
 use serde::{Deserialize, Serialize};
 
-use crate::recorder::{OTHER, common_platform, push_label};
+use crate::limits::LABEL_BYTES_MAX;
 
 pub const REGION: &str = "region";
 pub const HOME_REGION: &str = "home_region";
@@ -14,8 +14,12 @@ pub const APP_VERSION: &str = "app_version";
 pub const APPROVER_PLATFORM: &str = "approver_platform";
 pub const APPROVER_APP_VERSION: &str = "approver_app_version";
 pub const POLICY_VERSION: &str = "policy_version";
-/// Present only in a rollout's candidate.
+/// Present only in a rollout, as [`CANDIDATE`] or [`CONTROL`].
 pub const COHORT: &str = "cohort";
+pub const CANDIDATE: &str = "candidate";
+pub const CONTROL: &str = "control";
+/// Present only when a ticket is opened for a typed code.
+pub const METHOD: &str = "method";
 /// In a sign-out, [`PLATFORM`] and [`APP_VERSION`] are those of the device that acted.
 pub const SIGNED_OUT_PLATFORM: &str = "signed_out_platform";
 pub const SIGNED_OUT_APP_VERSION: &str = "signed_out_app_version";
@@ -28,10 +32,52 @@ pub const APPROVER_PREFIX: &str = "approver_";
 /// Begins the dimensions of the app's own labels.
 pub const APP_LABEL_PREFIX: &str = "label.";
 
+/// Stands for the platforms or app versions beyond the limit on groups.
+pub const OTHER: &str = "other";
+/// Stands for a platform or app version that is empty or could not be looked up.
+pub const UNKNOWN: &str = "unknown";
+/// Stands for the platform of an operator who ends a session.
+pub const OPERATOR: &str = "operator";
+/// The platforms that may appear in metric labels and in the public summary.
+const COMMON_PLATFORMS: [&str; 9] =
+    ["android", "desktop", "ios", "ipados", "linux", "macos", UNKNOWN, "web", "windows"];
+
+/// Makes a client's string safe to show. Letters, digits, ASCII punctuation and inner spaces stay; control characters,
+/// direction marks and everything else become `?`.
+pub fn label(text: &str) -> String {
+    let mut label = String::new();
+    push_label(&mut label, text);
+    label
+}
+
+/// Appends the [`label`] of `text`.
+fn push_label(to: &mut String, text: &str) {
+    if (1..=LABEL_BYTES_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return to.push_str(text);
+    }
+    let start = to.len();
+    let is_plain = |c: char| c.is_ascii_graphic() || c.is_alphanumeric() || c == ' ';
+    for c in text.trim().chars().map(|c| if is_plain(c) { c } else { '?' }) {
+        if to.len() - start + c.len_utf8() > LABEL_BYTES_MAX {
+            break;
+        }
+        to.push(c);
+    }
+    to.truncate(start + to[start..].trim_end().len());
+    if to.len() == start {
+        to.push_str(UNKNOWN);
+    }
+}
+
+/// Maps a platform to a closed set, ignoring ASCII case.
+pub fn common_platform(platform: &str) -> &'static str {
+    COMMON_PLATFORMS.into_iter().find(|common| common.eq_ignore_ascii_case(platform)).unwrap_or(OTHER)
+}
+
 /// Whether a dimension is dropped when there are too many groups. The groups that keep it are then a sample.
 pub fn is_detail(dimension: &str) -> bool {
     let is_of_app = dimension.ends_with(PLATFORM) || dimension.ends_with(APP_VERSION);
-    let is_kept = is_of_app || [REGION, HOME_REGION, POLICY_VERSION, COHORT, BACKEND].contains(&dimension);
+    let is_kept = is_of_app || [REGION, HOME_REGION, POLICY_VERSION, COHORT, METHOD, BACKEND].contains(&dimension);
     !is_kept || dimension.contains(APP_LABEL_PREFIX)
 }
 

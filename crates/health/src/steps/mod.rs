@@ -2,6 +2,7 @@
 
 pub(crate) mod counts;
 pub mod labels;
+mod reason;
 mod refusal;
 mod success;
 mod table;
@@ -9,22 +10,16 @@ mod users;
 
 pub use counts::{Attempt, Loss, StepCount, StepResult, UserGroup};
 pub use labels::Labels;
+pub use reason::LossReason;
 pub use refusal::GatewayRefusal;
 use serde::{Deserialize, Serialize};
 pub(crate) use success::add_totals;
-pub use success::{Journey, StepInterval, StepTotal, Success, by_dimension, totals};
+pub use success::{Journey, StepInterval, StepTotal, Success, totals};
 pub use table::GroupTable;
 pub use users::Users;
 
-use crate::outcome::{DENIED, Outcome, SKIPPED};
+use crate::outcome::Outcome;
 use crate::snapshot::Stage;
-
-/// No answer to a scan arrived in time.
-pub const NO_ANSWER: &str = "NO_ANSWER";
-pub const NOT_BEGUN: &str = "NOT_BEGUN";
-/// A handoff makes progress, but will miss its deadline.
-pub const TOO_SLOW: &str = "TOO_SLOW";
-pub const REPEATED_LINK: &str = "REPEATED_LINK";
 
 /// Something that a user needs to succeed. `kindred.status.v1.Step` describes each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -77,18 +72,32 @@ impl Step {
         }
     }
 
-    /// The class of a loss in metrics and in an anomaly's JSON.
-    pub(crate) fn outcome(self, reason: &str) -> Outcome {
+    /// The stage of the funnel that the step belongs to. `None` outside a pairing.
+    pub fn stage(self) -> Option<Stage> {
         match self {
-            Self::Approve if reason == DENIED => Outcome::Denied,
-            Self::Open | Self::Scan | Self::Approve | Self::Link => Outcome::LinkFailed,
-            Self::Answer => Outcome::ScanUnfinished,
-            Self::HistoryStart => Outcome::HandoffNotBegun,
-            Self::History if reason == SKIPPED => Outcome::HandoffSkipped,
-            Self::History if reason.ends_with("FAILED") || reason.ends_with("ENDED") => Outcome::HandoffFailed,
-            Self::History => Outcome::HandoffStalled,
-            Self::Connect if GatewayRefusal::from_name(reason).is_none() => Outcome::RenewalRefused,
-            Self::SignOut => Outcome::SignedOut,
+            Self::Open => Some(Stage::Open),
+            Self::Scan => Some(Stage::Scan),
+            Self::Answer | Self::Approve => Some(Stage::Approve),
+            Self::Link => Some(Stage::Link),
+            Self::HistoryStart | Self::History => Some(Stage::History),
+            _ => None,
+        }
+    }
+
+    /// The class of a loss in metrics, in the guardrail and in an anomaly's JSON.
+    pub(crate) fn outcome(self, reason: &str) -> Outcome {
+        use LossReason::{CompanionFailed, Gateway, Refused, SessionEnded, Skipped, SourceFailed};
+        match (self, LossReason::from_name(reason)) {
+            (Self::Approve, Some(Refused(kindred_wire::reason::Reason::TicketDenied))) => Outcome::Denied,
+            (Self::Open | Self::Scan | Self::Approve | Self::Link, _) => Outcome::LinkFailed,
+            (Self::Answer, _) => Outcome::ScanUnfinished,
+            (Self::HistoryStart, _) => Outcome::HandoffNotBegun,
+            (Self::History, Some(Skipped)) => Outcome::HandoffSkipped,
+            (Self::History, Some(SourceFailed | CompanionFailed | SessionEnded)) => Outcome::HandoffFailed,
+            (Self::History, _) => Outcome::HandoffStalled,
+            (Self::Connect, Some(Gateway(_))) => Outcome::Other,
+            (Self::Connect, _) => Outcome::RenewalRefused,
+            (Self::SignOut, _) => Outcome::SignedOut,
             _ => Outcome::Other,
         }
     }

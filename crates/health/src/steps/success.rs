@@ -1,7 +1,5 @@
 //! The headline: the share of users who got what they came for in time.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 
 use super::counts::add_steps;
@@ -10,17 +8,17 @@ use crate::merge::add;
 use crate::snapshot::Snapshot;
 
 /// What a user came for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Journey {
-    /// From the first request to complete history.
     Linking,
+    LoadingHistory,
     SigningIn,
     StayingConnected,
 }
 
 impl Journey {
-    pub const ALL: [Self; 3] = [Self::Linking, Self::SigningIn, Self::StayingConnected];
+    pub const ALL: [Self; 4] = [Self::Linking, Self::LoadingHistory, Self::SigningIn, Self::StayingConnected];
 
     pub fn of(step: Step) -> Self {
         let journey = Self::ALL.into_iter().find(|journey| journey.steps().contains(&step));
@@ -30,16 +28,32 @@ impl Journey {
     pub fn steps(self) -> &'static [Step] {
         use Step::{Answer, Approve, Connect, History, HistoryStart, Link, Open, Scan, SignIn, StayLinked};
         match self {
-            Self::Linking => &[Open, Scan, Answer, Approve, Link, HistoryStart, History],
+            Self::Linking => &[Open, Scan, Answer, Approve, Link],
+            Self::LoadingHistory => &[HistoryStart, History],
             Self::SigningIn => &[SignIn],
             Self::StayingConnected => &[Connect, StayLinked],
         }
+    }
+
+    /// The step whose success completes the journey.
+    pub fn goal(self) -> Step {
+        match self {
+            Self::Linking => Step::Link,
+            Self::LoadingHistory => Step::History,
+            Self::SigningIn => Step::SignIn,
+            Self::StayingConnected => Step::Connect,
+        }
+    }
+
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|journey| journey.name() == name)
     }
 
     /// The name in JSON and in metric labels.
     pub fn name(self) -> &'static str {
         match self {
             Self::Linking => "linking",
+            Self::LoadingHistory => "loading_history",
             Self::SigningIn => "signing_in",
             Self::StayingConnected => "staying_connected",
         }
@@ -48,6 +62,7 @@ impl Journey {
     pub fn title(self) -> &'static str {
         match self {
             Self::Linking => "Linking a device",
+            Self::LoadingHistory => "Loading history",
             Self::SigningIn => "Signing in",
             Self::StayingConnected => "Staying connected",
         }
@@ -99,22 +114,11 @@ pub fn totals<'a>(groups: impl IntoIterator<Item = &'a UserGroup>) -> Vec<StepCo
     sum
 }
 
-/// The [`totals`] for each combination of values that `dimensions` have. The values are joined by spaces.
-pub fn by_dimension(groups: &[UserGroup], dimensions: &[&str]) -> BTreeMap<String, Vec<StepCount>> {
-    let mut sums = BTreeMap::new();
-    for group in groups {
-        if let Some(values) = dimensions.iter().map(|it| group.labels.get(it)).collect::<Option<Vec<_>>>() {
-            add_steps(sums.entry(values.join(" ")).or_default(), &group.steps);
-        }
-    }
-    sums
-}
-
 /// Computes the success of journeys, for a snapshot or for any part of it.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Success {
-    /// An app need not use handoffs.
+    /// An app need not use handoffs. Only the period itself decides that, so its figures never change.
     expects_history: bool,
     /// Users normally ask for their sign-outs, so only those during a wave are losses.
     has_wave: bool,
@@ -122,12 +126,13 @@ pub struct Success {
 
 impl Success {
     pub fn new(snapshot: &Snapshot) -> Self {
-        let mut segments = snapshot.finest_segments().iter().chain(&snapshot.baseline.segments);
         let since_ms = snapshot.taken_at_ms.saturating_sub(1_000 * u64::from(snapshot.window_seconds));
         let faults = snapshot.faults.iter().filter(|fault| fault.last_loss_ms >= since_ms);
+        let has_symptom = |step| faults.clone().flat_map(|fault| &fault.symptoms).any(|symptom| symptom.step == step);
+        let handoffs = [Step::HistoryStart, Step::History].map(|step| snapshot.succeeded(step));
         Self {
-            expects_history: segments.any(|segment| segment.history_begun > 0 || segment.history_complete > 0),
-            has_wave: faults.flat_map(|fault| &fault.symptoms).any(|symptom| symptom.step == Step::SignOut),
+            expects_history: handoffs != [0, 0] || has_symptom(Step::HistoryStart),
+            has_wave: has_symptom(Step::SignOut),
         }
     }
 
@@ -137,7 +142,7 @@ impl Success {
     }
 
     /// The share of users, from 0 to 1, who get through every step. It is the product of the steps' success rates,
-    /// because a window holds only a part of many journeys. `None` if nobody attempted a step.
+    /// because a window holds only a part of many journeys. `None` if nobody has either completed or lost it.
     pub fn share<T: Into<StepTotal>>(self, journey: Journey, steps: impl IntoIterator<Item = T>) -> Option<f64> {
         let as_loss = |total: StepTotal| match total.step {
             Step::SignOut if self.has_wave => StepTotal { step: Step::Connect, ..total },
@@ -145,8 +150,12 @@ impl Success {
         };
         let mut sums = Vec::new();
         add_totals(&mut sums, steps.into_iter().map(Into::into).map(as_loss));
-        let steps = sums.into_iter().filter(|total| total.succeeded > 0 || total.lost > 0);
-        let steps = steps.filter(|total| journey.steps().contains(&total.step) && self.applies(total.step));
-        steps.map(|total| total.succeeded as f64 / (total.succeeded as f64 + total.lost as f64)).reduce(|a, b| a * b)
+        sums.retain(|it| {
+            (it.succeeded > 0 || it.lost > 0) && journey.steps().contains(&it.step) && self.applies(it.step)
+        });
+        if !sums.iter().any(|total| total.step == journey.goal() && total.succeeded > 0) {
+            return sums.iter().any(|total| total.lost > 0).then_some(0.0);
+        }
+        Some(sums.iter().map(|total| total.succeeded as f64 / (total.succeeded as f64 + total.lost as f64)).product())
     }
 }

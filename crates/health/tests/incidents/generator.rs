@@ -2,12 +2,13 @@
 //! describe outages that an operator would want explained.
 
 use kindred_health::diagnosis::{Cause, Report};
-use kindred_health::merge::total;
+use kindred_health::funnel::Segment;
 use kindred_health::outcome::Outcome;
-use kindred_health::snapshot::{Baseline, Segment, Snapshot, Stage};
+use kindred_health::snapshot::{Snapshot, Stage};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 
+use crate::recording;
 use crate::world::{BACKGROUND_MAX, Fault, Group, STALLED, Scope, UNFINISHED, World, pick};
 
 /// Standard errors of excess below which a sample cannot tell a fault from chance: one-sided 1 % over 40 groups.
@@ -89,7 +90,7 @@ pub fn generate(rng: &mut StdRng, kind: Kind) -> Incident {
             faults[0].loss = rng.random_range(0.5..1.0);
             log_uniform(rng, 100.0, 1_000.0)
         }
-        _ => log_uniform(rng, 2_000.0, 500_000.0),
+        _ => log_uniform(rng, 2_000.0, 100_000.0),
     };
     // The other kinds are judged without a past, as in a new cluster.
     let is_subtle = (Kind::SmallFault..=Kind::Stalls).contains(&kind);
@@ -100,10 +101,11 @@ pub fn generate(rng: &mut StdRng, kind: Kind) -> Incident {
     let excess = rng.random_range(0.03..0.1);
     let is_worse = |group: &Group| kind == Kind::WorsePlatform && group.platform == worse;
     world.groups.iter_mut().filter(|group| is_worse(group)).for_each(|group| group.background += excess);
-    let mut snapshot = world.observe(rng, attempts, &faults);
+    let segments = world.observe(rng, attempts, &faults);
+    let mut snapshot = recording::snapshot(rng, &segments);
+    let mut past = Vec::new();
     if kind == Kind::WorsePlatform || (is_subtle && rng.random_bool(0.8)) {
-        let segments = world.observe(rng, attempts * 288, &[]).segments;
-        snapshot.baseline = Baseline { seconds: 86_400, segments, ..Baseline::default() };
+        (snapshot.baseline, past) = recording::baseline(rng, &world, attempts);
     }
     let (report, mut truth) = match kind {
         Kind::NoFault | Kind::Bystander => {
@@ -117,14 +119,14 @@ pub fn generate(rng: &mut StdRng, kind: Kind) -> Incident {
         Kind::TinySample => (victim_report(rng, &world, &faults).0, vec![(Cause::Unknown, None)]),
         _ => victim_report(rng, &world, &faults),
     };
-    if is_subtle && !is_evident(&snapshot, &world, &faults[0]) {
+    if is_subtle && !is_evident(&segments, &past, &world, &faults[0]) {
         truth.push((Cause::Unknown, None));
     }
     Incident { snapshot, report, truth, faults }
 }
 
 /// Whether someone who knew where to look would see the fault in the sample.
-fn is_evident(snapshot: &Snapshot, world: &World, fault: &Fault) -> bool {
+fn is_evident(segments: &[Segment], past: &[Segment], world: &World, fault: &Fault) -> bool {
     let is_covered = |it: &&Segment| {
         let is_its = |group: &&Group| {
             (group.region, group.platform, &group.version, group.cohort)
@@ -136,15 +138,15 @@ fn is_evident(snapshot: &Snapshot, world: &World, fault: &Fault) -> bool {
     let outcome = fault.outcome();
     let rate =
         |counts: &Segment| (outcome.count(counts) as f64 / outcome.total(counts) as f64, outcome.total(counts) as f64);
-    let (own, attempts) = rate(&total(snapshot.segments.iter().filter(is_covered)));
+    let (own, attempts) = rate(&Segment::total(segments.iter().filter(is_covered)));
     let (usual, others) = match fault.scope {
-        _ if snapshot.baseline.seconds > 0 => rate(&total(snapshot.baseline.segments.iter().filter(is_covered))),
+        _ if !past.is_empty() => rate(&Segment::total(past.iter().filter(is_covered))),
         // Without a past or a sibling, only a rate that no healthy world has is evidence.
         Scope::Server => {
             let index = [Outcome::ScanUnfinished, Outcome::HandoffStalled].iter().position(|it| *it == outcome);
             (1.4 * BACKGROUND_MAX[index.map_or(0, |index| index + 1)], f64::INFINITY)
         }
-        _ => rate(&total(snapshot.segments.iter().filter(|it| !is_covered(it)))),
+        _ => rate(&Segment::total(segments.iter().filter(|it| !is_covered(it)))),
     };
     // The arcsine transformation makes the variance independent of the rate, also for few failures.
     2.0 * (own.sqrt().asin() - usual.sqrt().asin()) / (1.0 / attempts + 1.0 / others).sqrt() >= EVIDENT_Z_MIN

@@ -2,10 +2,12 @@
 //! the results, and `KINDRED_TEST_SEED` selects other incidents.
 #![allow(clippy::unwrap_used)]
 
+mod few_users;
 mod generator;
 mod outages;
+mod recording;
 mod records;
-mod renewals;
+
 mod site;
 mod week;
 mod world;
@@ -41,7 +43,7 @@ fn score(kind: Kind) -> Score {
             score.right += 1;
         } else {
             *(if found.cause == Cause::Unknown { &mut score.unknown } else { &mut score.wrong }) += 1;
-            let attempts: u64 = incident.snapshot.segments.iter().map(|segment| segment.attempts()).sum();
+            let attempts: u64 = incident.snapshot.succeeded(kindred_health::steps::Step::Scan);
             let error = &incident.report.error;
             let faults = &incident.faults;
             let truth = &incident.truth;

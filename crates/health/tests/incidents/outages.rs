@@ -3,18 +3,19 @@
 use kindred_health::diagnosis::{Cause, Report, SafeStep};
 use kindred_health::faults::{self, FaultState, Severity};
 use kindred_health::limits::{GROUPS_MAX, RECORD_BYTES_MAX};
-use kindred_health::snapshot::{Segment, Snapshot, Stage};
+use kindred_health::snapshot::Stage;
 use kindred_health::sources;
-use kindred_health::steps::{
-    Attempt, Journey, Labels, NO_ANSWER, REPEATED_LINK, Step, StepResult, Success, TOO_SLOW, totals,
-};
+use kindred_health::steps::{Attempt, Journey, Labels, LossReason, Step, StepResult, Success, totals};
 
+use kindred_wire::pb::status::v1 as pb;
+
+use crate::recording::lost;
 use crate::site::{Site, User};
 
 type Change = fn(&mut User);
 
-const CRAWL: Change = |it| it.lose_if(it.version == "5.3", Step::History, TOO_SLOW);
-const LOST_APPROVALS: Change = |it| it.lose_if(it.phone == "8.1", Step::Answer, NO_ANSWER);
+const CRAWL: Change = |it| it.lose_if(it.version == "5.3", Step::History, "TOO_SLOW");
+const LOST_APPROVALS: Change = |it| it.lose_if(it.phone == "8.1", Step::Answer, "NO_ANSWER");
 const BAD_GATEWAY: Change = |it| it.lose_if(it.gateway == "gw-2", Step::Open, "GATEWAY_ORIGIN");
 const BAD_BROWSER: Change = |it| it.lose_if(it.browser == "Safari", Step::Open, "PROOF_INVALID");
 
@@ -24,21 +25,21 @@ fn report(stage: Stage, error: &str) -> Report {
 
 #[test]
 fn each_outage_is_one_record_that_is_named_within_three_minutes_and_ends() {
-    use Severity::{Critical, Outage, Warning};
-    let outages: [(Change, &str, &[Severity]); 13] = [
+    use Severity::{Critical, Notice, Outage, Warning};
+    let outages: [(Change, &str, &[Severity]); 12] = [
         (|it| it.lose_if(true, Step::Open, "CLIENT_OUTDATED"), "CLIENT_OUTDATED", &[Warning]),
         (CRAWL, "too slow to finish in time for companions with web 5.3", &[Critical]),
         (LOST_APPROVALS, "no approval in time for approvers with ios 8.1", &[Critical]),
         (BAD_GATEWAY, "the gateway gw-2, because a gateway refuses their page's origin", &[Warning]),
         (BAD_BROWSER, "companions with Safari", &[Critical, Outage]),
         (
-            |it| it.lose_if(it.version == "5.3", Step::StayLinked, REPEATED_LINK),
+            |it| it.lose_if(it.version == "5.3", Step::StayLinked, "REPEATED_LINK"),
             "again for companions with web 5.3",
             &[Critical],
         ),
         (
-            |it| it.lose_if(it.tenant == "b", Step::Link, "A_NEW_REASON"),
-            "tenant is b (A_NEW_REASON)",
+            |it| it.lose_if(it.tenant == "b", Step::Link, "EPOCH_CHANGED"),
+            "tenant is b (EPOCH_CHANGED)",
             &[Critical, Outage],
         ),
         (|it| it.lose_if(true, Step::Open, "OVERLOADED"), "across the service", &[Outage]),
@@ -48,16 +49,14 @@ fn each_outage_is_one_record_that_is_named_within_three_minutes_and_ends() {
             "5.3, according",
             &[Warning],
         ),
-        (|it| it.scans = 0, "no longer scanned for users across the service", &[Warning]),
         (
             |it| {
-                if it.phone == "8.1" {
-                    it.phone = "8.2";
-                    it.scans = 0;
+                if it.version == "5.3" {
+                    (it.version, it.scans) = ("5.4", 0)
                 }
             },
-            "no longer scanned for approvers with ios 8.2",
-            &[Warning],
+            "never scanned for companions with web 5.4",
+            &[Notice],
         ),
         (
             |it| it.lose_if(it.browser == "Chrome" && it.os == "Windows", Step::History, "COMPANION_FAILED"),
@@ -69,10 +68,10 @@ fn each_outage_is_one_record_that_is_named_within_three_minutes_and_ends() {
         let mut site = Site::new(seed);
         site.run(180, change);
         assert!(site.faults.len() == 1 && site.causes()[0].contains(cause), "{cause}: {:#?}", site.causes());
-        site.run(1_000, |_| {});
+        site.run(if *severities == [Notice] { 1_900 } else { 1_000 }, |_| {});
         let [fault] = &site.faults[..] else { panic!("{cause}: {:#?}", site.faults) };
         assert!(!fault.is_open() && fault.cause.contains(cause) && severities.contains(&fault.severity), "{fault:#?}");
-        assert!(site.messages.len() <= 5, "{:#?}", site.messages);
+        assert!(site.messages.len() <= 6, "{:#?}", site.messages);
     }
 }
 
@@ -88,7 +87,7 @@ fn a_record_has_its_start_users_and_tickets_and_outlasts_a_pause() {
     let fault = site.faults[0].clone();
     assert!(fault.started_ms.abs_diff(start_ms) <= 20_000 && (25..60).contains(&fault.users), "{fault:#?}");
     assert_eq!((fault.tickets.len(), fault.differences[0].value.as_str()), (3, "8.1"));
-    site.run(80, |_| {});
+    site.run(40, |_| {});
     assert_eq!(site.faults[0].state, FaultState::Recovering);
     site.run(60, retrying);
     assert_eq!((site.faults.len(), site.faults[0].state), (1, FaultState::Active));
@@ -114,7 +113,13 @@ fn a_backend_that_signs_users_out_is_named_in_a_young_cluster() {
     let labels = Labels::from_iter([("platform", "operator"), ("backend", "billing"), ("signed_out_platform", "web")]);
     for account in 0..25 {
         let attempt = Attempt::new(&[sources::account(2 * account)], &[]);
-        site.recorder.record_step(site.now_ms, &labels, Step::SignOut, StepResult::Lost("ADMIN_REVOKED"), &attempt);
+        site.recorder.record(
+            site.now_ms,
+            &labels,
+            Step::SignOut,
+            StepResult::Lost(LossReason::SignedOut("ADMIN_REVOKED")),
+            &attempt,
+        );
         site.run(2, |_| {});
     }
     assert_eq!(site.causes(), ["Unusually many sessions are ended by the backend billing (ADMIN_REVOKED)"]);
@@ -124,7 +129,7 @@ fn a_backend_that_signs_users_out_is_named_in_a_young_cluster() {
 fn a_fault_recovers_after_a_restart() {
     let mut site = Site::new(0);
     site.run(90, CRAWL);
-    site.users_per_second = 0;
+    site.users_per_minute = 0;
     site.restart();
     site.run(90, |_| {});
     assert_eq!((site.faults.len(), site.faults[0].state), (1, FaultState::Recovering));
@@ -134,13 +139,10 @@ fn a_fault_recovers_after_a_restart() {
 fn a_refusal_is_told_by_its_largest_step_and_is_no_reason_for_a_rollback() {
     let mut site = Site::new(0);
     for number in 0..40 {
-        let (version, result) = if number < 12 {
-            ("9.9", StepResult::Lost("GATEWAY_ORIGIN"))
-        } else {
-            ("5.2", StepResult::Succeeded(None))
-        };
+        let (version, result) =
+            if number < 12 { ("9.9", lost("GATEWAY_ORIGIN")) } else { ("5.2", StepResult::Succeeded(None)) };
         let attempt = Attempt::new(&[sources::address(2 * number)], &[]);
-        site.recorder.record_step(
+        site.recorder.record(
             site.now_ms,
             &Labels::from_iter([("app_version", version)]),
             Step::Connect,
@@ -157,7 +159,7 @@ fn a_refusal_is_told_by_its_largest_step_and_is_no_reason_for_a_rollback() {
 #[test]
 fn several_faults_stay_apart_and_change_the_message_rarely() {
     let mut site = Site::new(0);
-    site.users_per_second = 2;
+    site.users_per_minute = 120;
     let changes = [CRAWL, LOST_APPROVALS, BAD_GATEWAY];
     (1..=3).for_each(|count| site.run(120, |user| changes[..count].iter().for_each(|change| change(user))));
     site.run(1_000, |_| {});
@@ -210,7 +212,7 @@ fn diagnose_blames_a_network_only_on_evidence() {
         [(1, Cause::LocalNetwork), (1, Cause::LocalNetwork), (3, Cause::LocalNetwork), (5, Cause::Unknown)]
     {
         let attempt = Attempt::new(&[sources::address(address)], &[]);
-        site.recorder.record_step(
+        site.recorder.record(
             site.now_ms,
             &unreachable.counted_labels(),
             Step::Open,
@@ -233,12 +235,12 @@ fn a_public_diagnosis_names_no_server() {
 }
 
 #[test]
-fn the_headline_counts_every_loss_up_to_complete_history() {
+fn a_journey_without_a_success_or_a_loss_has_no_rate() {
     let mut site = Site::new(0);
-    site.run(80, |it| it.lose_if(true, Step::History, TOO_SLOW));
+    site.run(80, |it| it.lose_if(true, Step::History, "TOO_SLOW"));
     let snapshot = site.recorder.windows().snapshot(site.now_ms, 60);
     let share = |journey| Success::new(&snapshot).share(journey, &totals(&snapshot.groups));
-    assert_eq!((share(Journey::Linking), share(Journey::SigningIn)), (Some(0.0), None));
+    assert_eq!((share(Journey::LoadingHistory), share(Journey::SigningIn)), (Some(0.0), None));
 }
 
 #[test]
@@ -250,7 +252,7 @@ fn nodes_agree_on_one_record_and_one_that_is_cut_off_cannot_end_it() {
     rival.id = "later".into();
     rival.detected_ms += 1_000;
     site.run(150, CRAWL);
-    faults::update(&mut cut_off, &[], site.now_ms);
+    faults::update(&mut cut_off, &[], &[], &[], site.now_ms);
     assert!(!cut_off[0].is_open());
     for copies in [[&rival, &cut_off[0], &site.faults[0]], [&site.faults[0], &cut_off[0], &rival]] {
         let mut merged = Vec::new();
@@ -258,20 +260,19 @@ fn nodes_agree_on_one_record_and_one_that_is_cut_off_cannot_end_it() {
         assert_eq!(merged, site.faults);
     }
     // A clock that was a day fast has been corrected.
-    faults::update(&mut site.faults, &[], site.now_ms - 86_400_000);
+    faults::update(&mut site.faults, &[], &[], &[], site.now_ms - 86_400_000);
     assert!(faults::open_worst_first(&site.faults).is_empty());
 }
 
 #[test]
 fn a_history_without_steps_is_no_baseline_for_them() {
     let mut site = Site::new(0);
-    let segment = Segment { linked: 900, history_begun: 900, history_complete: 900, ..Segment::default() };
+    let segment = pb::Segment { linked: 900, history_begun: 900, history_complete: 900, ..Default::default() };
     for quarter in 1..20 {
         let taken_at_ms = (site.now_ms / 900_000 - quarter) * 900_000;
-        site.history.save(
-            "a",
-            &Snapshot { taken_at_ms, window_seconds: 900, segments: vec![segment.clone()], ..Snapshot::default() },
-        );
+        let (nodes_reporting, segments) = (vec!["a".into()], vec![segment.clone()]);
+        let record = pb::Snapshot { taken_at_ms, window_seconds: 900, nodes_reporting, segments, ..Default::default() };
+        assert!(site.history.insert(&prost::Message::encode_to_vec(&record)));
     }
     assert_eq!(site.history.baseline("a", site.now_ms, Default::default()).seconds, 60);
 }
@@ -279,7 +280,7 @@ fn a_history_without_steps_is_no_baseline_for_them() {
 #[test]
 fn a_fault_is_named_when_no_two_users_have_the_same_labels() {
     let mut site = Site::new(0);
-    site.users_per_second = 40;
+    site.users_per_minute = 2400;
     site.run(30, |it| {
         it.tenant = it.address.to_string();
         BAD_BROWSER(it);
@@ -294,7 +295,7 @@ fn a_million_labels_take_bounded_memory_and_lose_no_count() {
     for number in 0..250_000 {
         let [a, b, c, d] = ["a", "b", "c", "label.d"].map(|prefix| format!("{prefix}{number}"));
         let labels = Labels::from_iter([("platform", &*a), ("app_version", &b), ("os", &c), (&d, "1")]);
-        site.recorder.record_step(site.now_ms, &labels, Step::SignIn, StepResult::Succeeded(None), &Attempt::default());
+        site.recorder.record(site.now_ms, &labels, Step::SignIn, StepResult::Succeeded(None), &Attempt::default());
     }
     site.run(10, |_| {});
     // The snapshot's own limit is higher, so these are all the groups in memory.

@@ -1,80 +1,17 @@
-//! What the record of a fault says beyond its group: its users, its circumstances and its effect on the headline.
+//! What the record of a fault says beyond its group: its users and its effect on the headline.
 
-use kindred_health::analysis::Analysis;
-use kindred_health::anomalies::{Finding, find};
 use kindred_health::diagnosis::{Cause, Report};
-use kindred_health::faults::{self, FaultState, Severity};
-use kindred_health::snapshot::{Marker, OperatorAction, Snapshot, Stage};
+use kindred_health::faults::FaultState;
+use kindred_health::snapshot::Stage;
 use kindred_health::sources;
 use kindred_health::steps::{Attempt, Journey, Labels, Step, StepResult, Success, totals};
 
+use crate::recording::lost;
 use crate::site::{Site, User};
 
 fn headline(site: &Site, journey: Journey) -> f64 {
     let snapshot = site.recorder.windows().snapshot(site.now_ms, 60);
     Success::new(&snapshot).share(journey, &totals(&snapshot.groups)).unwrap()
-}
-
-fn refuse_all(user: &mut User) {
-    user.lose_if(true, Step::Open, "GATEWAY_NO_NODE");
-}
-
-#[test]
-fn a_record_names_a_pausing_node_missing_nodes_and_the_last_change() {
-    let mut site = Site::new(0);
-    site.recorder.record_marker(site.now_ms, &Marker::new(site.now_ms, "gateway gw-1".into(), "started".into()));
-    site.run(40, refuse_all);
-    assert!(
-        site.faults[0].next_step.ends_with("Just before the fault, the gateway gw-1 started."),
-        "{:?}",
-        site.faults
-    );
-
-    let without_two = |it: Analysis| Snapshot { nodes_missing: vec!["b".into(), "c".into()], ..it.snapshot };
-    let mut records = Vec::new();
-    faults::update(&mut records, &find(&site.windows().map(without_two).map(Analysis::new).each_ref()), site.now_ms);
-    assert!(records[0].cause.ends_with("while the nodes b and c are not answering"), "{records:?}");
-
-    site.recorder.record_marker(site.now_ms, &Marker::pause(site.now_ms, "a", 20));
-    site.run(20, refuse_all);
-    assert!(site.causes()[0].ends_with("while the node a is pausing"), "{:?}", site.causes());
-    assert!(site.faults[0].next_step.starts_with("Check the host"));
-
-    // A later change is no cause, even if the losses grow with it.
-    site.recorder.record_marker(site.now_ms, &Marker::new(site.now_ms, "gateway gw-2".into(), "started".into()));
-    site.users_per_second = 5;
-    site.run(30, refuse_all);
-    assert!(site.faults[0].next_step.ends_with("gw-1 started."), "{:?}", site.faults);
-}
-
-#[test]
-fn a_record_names_an_operator_without_a_certificate_as_anonymous() {
-    let mut site = Site::new(0);
-    let (method, outcome) = ("kindred.admin.v1.Admin/MoveAccount".into(), "OK".into());
-    let action = OperatorAction { wall_ms: site.now_ms, method, outcome, count: 1, ..OperatorAction::default() };
-    site.recorder.record_action(site.now_ms, &action);
-    site.run(40, refuse_all);
-    assert!(site.faults[0].next_step.ends_with(", an anonymous operator called MoveAccount."), "{:?}", site.faults);
-}
-
-#[test]
-fn users_hear_of_a_missing_gateway_only_if_its_users_are_missing_too() {
-    for (arrivals, severity) in [(1, Severity::Notice), (0, Severity::Warning)] {
-        let mut site = Site::new(0);
-        for _ in 0..10 {
-            faults::update(&mut site.faults, &[Finding::missing_gateway("gw-2")], site.now_ms);
-            site.run(10, |it| {
-                if it.gateway == "gw-2" {
-                    it.gateway = "gw-1";
-                    [it.opens, it.scans] = [arrivals; 2];
-                }
-            });
-        }
-        assert_eq!(
-            (site.causes(), site.faults[0].severity),
-            (vec!["The gateway gw-2 has stopped reporting"], severity)
-        );
-    }
 }
 
 #[test]
@@ -113,19 +50,13 @@ fn the_headline_counts_each_user_behind_a_proxy() {
 #[test]
 fn a_user_counts_once_across_steps_and_a_restart() {
     let mut site = Site::new(0);
-    site.users_per_second = 0;
+    site.users_per_minute = 0;
     for _ in 0..8 {
         for user in 0..40 {
             let sources = [sources::address(2 * user), sources::account(2 * user)];
             for (step, sources) in [(Step::Open, &sources[..1]), (Step::Approve, &sources)] {
-                let lost = StepResult::Lost("OVERLOADED");
-                site.recorder.record_step(
-                    site.now_ms,
-                    &Labels::default(),
-                    step,
-                    lost,
-                    &Attempt::new(sources, &[1; 16]),
-                );
+                let result = lost("OVERLOADED");
+                site.recorder.record(site.now_ms, &Labels::default(), step, result, &Attempt::new(sources, &[1; 16]));
             }
         }
         site.run(30, |_| {});
@@ -142,13 +73,7 @@ fn the_baseline_lacks_the_time_before_a_fault_was_recorded() {
     for user in 0..120 {
         site.now_ms += 1_000;
         let attempt = Attempt::new(&[sources::address(2 * user)], &[]);
-        site.recorder.record_step(
-            site.now_ms,
-            &Labels::default(),
-            Step::Open,
-            StepResult::Lost("OVERLOADED"),
-            &attempt,
-        );
+        site.recorder.record(site.now_ms, &Labels::default(), Step::Open, lost("OVERLOADED"), &attempt);
     }
     site.run(400, |_| {});
     let usual = totals(&site.history.baseline("a", site.now_ms, Default::default()).groups);
@@ -159,9 +84,9 @@ fn the_baseline_lacks_the_time_before_a_fault_was_recorded() {
 fn a_fault_with_rare_losses_stays_active_between_them() {
     let mut site = Site::new(0);
     for _ in 0..20 {
-        site.users_per_second = 1;
+        site.users_per_minute = 60;
         site.run(1, |it| it.lose_if(true, Step::Connect, "PROOF_INVALID"));
-        site.users_per_second = 0;
+        site.users_per_minute = 0;
         site.run(39, |_| {});
     }
     site.run(140, |_| {});
@@ -186,31 +111,18 @@ fn a_report_without_a_stage_counts_where_its_device_is() {
 }
 
 #[test]
-fn a_missing_gateway_is_explained_by_its_expired_certificate() {
-    let mut records = Vec::new();
-    faults::update(&mut records, &[Finding::expired_gateway("gw-2")], 1);
-    assert!(records[0].cause.ends_with("has expired") && records[0].next_step.starts_with("Renew"), "{records:?}");
-}
-
-#[test]
 fn mass_locks_are_blamed_on_neither_the_only_region_nor_the_phones() {
     let mut site = Site::new(0);
     for user in 0..90 {
         let attempt = Attempt::new(&[sources::account(2 * user)], &[]);
         let success = StepResult::Succeeded(None);
         for (labels, result) in [
-            (&[("platform", "ios"), ("region", "eu")][..], StepResult::Lost("ACCOUNT_LOCKED")),
+            (&[("platform", "ios"), ("region", "eu")][..], lost("ACCOUNT_LOCKED")),
             (&[("platform", "web"), ("region", "eu")], success),
             (&[("platform", "ios")], success),
         ] {
             if user >= 30 {
-                site.recorder.record_step(
-                    site.now_ms,
-                    &labels.iter().copied().collect(),
-                    Step::Connect,
-                    result,
-                    &attempt,
-                );
+                site.recorder.record(site.now_ms, &labels.iter().copied().collect(), Step::Connect, result, &attempt);
             }
         }
         site.run(1, |it| it.lose_if(it.luck < 0.7, Step::Scan, "ACCOUNT_LOCKED"));
@@ -221,15 +133,11 @@ fn mass_locks_are_blamed_on_neither_the_only_region_nor_the_phones() {
 }
 
 #[test]
-fn a_lost_region_is_blamed_and_not_the_one_to_which_its_users_fail_over() {
-    let mut recorder = kindred_health::recorder::Recorder::default();
-    let success = StepResult::Succeeded(None);
-    for (users, region, home, result) in
-        [(18, "eu", "eu", success), (6, "eu", "ap", success), (20, "us", "ap", StepResult::Lost("SHARD_UNAVAILABLE"))]
-    {
-        let labels = Labels::from_iter([("region", region), ("home_region", home)]);
-        (0..users).for_each(|_| recorder.record_step(1, &labels, Step::Scan, result, &Attempt::default()));
+fn the_first_handoff_of_an_app_changes_no_figure_of_linking() {
+    let mut site = Site::new(0);
+    let before = headline(&site, Journey::Linking);
+    for result in [lost("NOT_BEGUN"); 800].into_iter().chain([StepResult::Succeeded(None)]) {
+        site.recorder.record(site.now_ms, &Labels::default(), Step::HistoryStart, result, &Attempt::default());
     }
-    let snapshot = Snapshot { unavailable_regions: vec!["ap".into()], ..recorder.windows().snapshot(1, 300) };
-    assert_eq!(find(&[&Analysis::new(snapshot)])[0].anomaly.group(), "accounts in ap");
+    assert_eq!(headline(&site, Journey::Linking), before);
 }

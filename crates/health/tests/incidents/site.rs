@@ -3,17 +3,19 @@
 use kindred_health::analysis::Analysis;
 use kindred_health::anomalies::find;
 use kindred_health::diagnosis::{Diagnosis, Report, diagnose_client};
+use kindred_health::facts::{Fact, Table};
 use kindred_health::faults::{self, Fault};
 use kindred_health::history::History;
-use kindred_health::limits::RECENT_WINDOWS;
-use kindred_health::recorder::{Observation, Recorder, SegmentKey};
-use kindred_health::snapshot::{Cohort, Marker, Snapshot};
+use kindred_health::limits::{ANSWER_DEADLINE_MS, RECENT_WINDOWS};
+use kindred_health::recorder::{Deadlines, Recorder};
+use kindred_health::snapshot::Snapshot;
 use kindred_health::sources;
-use kindred_health::steps::{Attempt, Labels, NO_ANSWER, Step, StepResult};
-use kindred_health::summary::summarize_faults;
+use kindred_health::steps::{Attempt, Labels, LossReason, Step, StepResult};
+use kindred_health::summary::Summary;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
+use crate::recording::lost;
 use crate::world::pick;
 
 #[derive(Clone)]
@@ -37,7 +39,7 @@ pub struct User {
 impl User {
     pub fn lose_if(&mut self, is_affected: bool, step: Step, reason: &'static str) {
         if is_affected {
-            self.twist = Some((step, StepResult::Lost(reason)));
+            self.twist = Some((step, lost(reason)));
         }
     }
 }
@@ -45,10 +47,15 @@ impl User {
 pub struct Site {
     pub rng: StdRng,
     pub now_ms: u64,
-    pub users_per_second: u32,
+    pub users_per_minute: u64,
     pub recorder: Recorder,
     pub history: History,
+    /// The inferred ones.
     pub faults: Vec<Fault>,
+    /// What is known to be wrong now.
+    pub present: Vec<Fact>,
+    facts: Table,
+    answers: Deadlines<[u8; 16], (Labels, StepResult, Attempt)>,
     /// Each public message that differs from the one before it.
     pub messages: Vec<String>,
 }
@@ -62,9 +69,20 @@ impl Site {
     /// A site whose users have behaved in some way for two minutes.
     pub fn with_habit(seed: u64, habit: impl Fn(&mut User)) -> Self {
         let rng = StdRng::seed_from_u64(crate::seed() << 16 | seed);
-        let (recorder, history, faults, messages) = Default::default();
-        let mut site =
-            Self { rng, now_ms: 1_800_000_000_000, users_per_second: 1, recorder, history, faults, messages };
+        let (recorder, history, faults, present, answers, messages) = Default::default();
+        let facts = Table::new("a", 1);
+        let mut site = Self {
+            rng,
+            now_ms: 1_800_000_000_000,
+            users_per_minute: 60,
+            recorder,
+            history,
+            faults,
+            present,
+            facts,
+            answers,
+            messages,
+        };
         site.run(120, habit);
         site.messages.drain(..site.messages.len() - 1);
         site
@@ -73,7 +91,12 @@ impl Site {
     pub fn run(&mut self, seconds: u32, change: impl Fn(&mut User)) {
         for _ in 0..seconds {
             self.now_ms += 1_000;
-            for _ in 0..self.users_per_second {
+            self.facts.own.observe(self.now_ms, &self.present);
+            while let Some((due_ms, _, (labels, result, attempt))) = self.answers.take_due(self.now_ms) {
+                self.recorder.record(due_ms, &labels, Step::Answer, result, &attempt);
+            }
+            let arrived = |ms: u64| ms / 1_000 * self.users_per_minute / 60;
+            for _ in arrived(self.now_ms - 1_000)..arrived(self.now_ms) {
                 let mut user = self.user();
                 change(&mut user);
                 self.visit(&user);
@@ -103,60 +126,71 @@ impl Site {
         if user.address.is_multiple_of(2) {
             user.os = "Windows";
         }
-        user.lose_if(rng.random_bool(0.12), Step::Answer, NO_ANSWER);
+        user.lose_if(rng.random_bool(0.12), Step::Answer, "NO_ANSWER");
         user.lose_if(rng.random_bool(0.02), Step::Approve, "TICKET_DENIED");
         user
     }
 
     fn visit(&mut self, user: &User) {
         let now_ms = self.now_ms;
-        let key = SegmentKey::new("eu", ("web", user.version), 0, Cohort::None);
-        let labels = Labels::from_iter([
+        let mut labels = Labels::from_iter([
+            ("app_version", user.version),
+            ("platform", "web"),
+            ("region", "eu"),
+            ("policy_version", "0"),
             ("browser", user.browser),
             ("os", user.os),
             ("gateway", user.gateway),
             ("label.tenant", &user.tenant),
         ]);
-        let details = [labels.as_str(), ""];
         let sources = [sources::address(user.address), sources::account(self.rng.random())];
         let result = |step| user.twist.filter(|it| it.0 == step).map_or(StepResult::Succeeded(Some(200)), |it| it.1);
         let has_failed = |step| !matches!(result(step), StepResult::Succeeded(_));
         let attempt = Attempt::new(&sources, &[]);
         let app = |platform, version| Labels::from_iter([("app_version", version), ("platform", platform)]);
         if user.opens > 0 {
-            self.recorder.record_step(now_ms, &app("ios", user.phone), Step::Connect, result(Step::Connect), &attempt);
+            self.recorder.record(now_ms, &app("ios", user.phone), Step::Connect, result(Step::Connect), &attempt);
         }
         if user.signs_out {
-            let result = StepResult::Lost("SELF_LOGOUT");
-            self.recorder.record_step(now_ms, &app("web", user.version), Step::SignOut, result, &attempt);
+            let result = StepResult::Lost(LossReason::SignedOut("SELF_LOGOUT"));
+            self.recorder.record(now_ms, &app("web", user.version), Step::SignOut, result, &attempt);
         }
         for _ in 0..user.opens {
-            let opened = [Observation::Step(Step::Open, result(Step::Open))];
-            self.recorder.record_pairing(now_ms, 0, &key, &opened, &Attempt::new(&sources[..1], &[]), details);
+            self.recorder.record(now_ms, &labels, Step::Open, result(Step::Open), &Attempt::new(&sources[..1], &[]));
         }
-        let key = key.with_approver("eu", Some(("ios", user.phone)));
+        labels.append(
+            Labels::from_iter([
+                ("approver_app_version", user.phone),
+                ("approver_platform", "ios"),
+                ("home_region", "eu"),
+            ])
+            .as_str(),
+        );
         for _ in (0..user.scans).filter(|_| !has_failed(Step::Open)) {
             let ticket: [u8; 16] = self.rng.random();
-            self.recorder.expect_answer(now_ms, ticket, 160_000);
-            let mut observations = vec![Observation::Scanned];
+            let attempt = Attempt::new(&sources, &ticket);
             for step in [Step::Scan, Step::Answer, Step::Approve, Step::Link, Step::History, Step::StayLinked] {
-                observations.extend((step != Step::Answer).then(|| Observation::Step(step, result(step))));
                 match step {
-                    _ if has_failed(step) => break,
-                    Step::Answer => self.recorder.record_answer(ticket, result(step)),
-                    Step::Link => observations.push(Observation::Linked),
-                    _ => {}
+                    Step::Answer => self.answers.insert(
+                        ticket,
+                        now_ms + ANSWER_DEADLINE_MS,
+                        (labels.clone(), result(step), attempt),
+                    ),
+                    _ => self.recorder.record(now_ms, &labels, step, result(step), &attempt),
+                }
+                if has_failed(step) {
+                    break;
                 }
             }
-            self.recorder.record_pairing(now_ms, 0, &key, &observations, &Attempt::new(&sources, &ticket), details);
         }
     }
 
     /// Forgets all that is not in the history.
     pub fn restart(&mut self) {
         self.recorder = Recorder::default();
-        self.history.snapshots("a", 0..u64::MAX).for_each(|minute| self.recorder.restore(self.now_ms, &minute));
-        self.recorder.record_marker(self.now_ms, &Marker::new(self.now_ms, "node a".into(), "started".into()));
+        self.history.snapshots("a", 0..u64::MAX).for_each(|minute| self.recorder.restore(self.now_ms, minute));
+        self.answers = Deadlines::default();
+
         self.faults = self.recorder.windows().snapshot(self.now_ms, 900).faults;
     }
 
@@ -169,14 +203,23 @@ impl Site {
     }
 
     fn detect(&mut self) {
-        for minute in self.recorder.take_changed_minutes(self.now_ms) {
+        for minute in self.recorder.take_changed_minutes() {
             self.history.save("a", &self.recorder.windows().minute(minute));
         }
         let windows = self.windows();
-        faults::update(&mut self.faults, &find(&windows.each_ref()), self.now_ms);
-        self.faults.iter().filter(|it| it.is_open()).for_each(|it| self.recorder.record_fault(self.now_ms, it));
-        self.messages.push(summarize_faults(&windows.each_ref(), &self.faults, 1).message);
+        let facts = self.facts.faults(0, self.now_ms);
+        faults::update(&mut self.faults, &facts, &windows.each_ref(), &find(&windows.each_ref()), self.now_ms);
+        let open = self.faults.iter().chain(&facts).filter(|it| it.is_open());
+        open.for_each(|it| self.recorder.record_fault(self.now_ms, it));
+        self.messages.push(self.summary().message);
         self.messages.dedup();
+    }
+
+    pub fn summary(&self) -> Summary {
+        Summary::new(
+            &self.recorder.windows().snapshot(self.now_ms, 900),
+            &[self.facts.faults(0, self.now_ms), self.faults.clone()].concat(),
+        )
     }
 
     pub fn diagnose(&self, report: &Report, browser: &str) -> Diagnosis {

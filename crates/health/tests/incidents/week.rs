@@ -1,25 +1,26 @@
 //! A healthy week, minute by minute, and then each symptom in a share of the users.
 
-use std::collections::VecDeque;
 use std::f64::consts::TAU;
 
 use kindred_health::analysis::Analysis;
-use kindred_health::anomalies::detect;
+use kindred_health::anomalies::find;
+use kindred_health::faults::{self, Fault as Record};
 use kindred_health::history::History;
-use kindred_health::merge::merge;
 use kindred_health::outcome::Outcome;
-use kindred_health::snapshot::{Anomaly, Baseline, Cohort, SessionCount, SessionEvent, Snapshot, Stage};
-use kindred_health::summary::{Condition, summarize_faults};
-use rand::SeedableRng as _;
+use kindred_health::recorder::Recorder;
+use kindred_health::snapshot::{Baseline, Cohort, Snapshot, Stage};
+use kindred_health::sources;
+use kindred_health::steps::{Attempt, Labels, LossReason, Step, StepResult};
 use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
 
+use crate::recording::{NODE, record, record_batch, successes};
 use crate::world::{Fault, Group, STALLED, Scope, UNFINISHED, World, binomial};
 
 const DAY: u64 = 1_440;
 /// The mean of a day. The night has a quarter of the afternoon's traffic.
 const SCANS_PER_MINUTE: f64 = 100.0;
 const ACTIVE_SESSIONS: f64 = 20_000.0;
-const NODE: &str = "a";
 const NEW_PHONE: (&str, &str) = ("ios", "8.2.0");
 
 #[derive(Clone)]
@@ -27,9 +28,8 @@ struct Cluster {
     minute: u64,
     history: History,
     baseline: Baseline,
-    expected_renewals: Vec<SessionCount>,
-    /// The latest first.
-    recent: VecDeque<Snapshot>,
+    recorder: Recorder,
+    records: Vec<Record>,
 }
 
 /// A phone release that `share` of the users have, and that has this outcome for all of them.
@@ -70,32 +70,35 @@ fn cycle(minute: u64) -> f64 {
     1.0 + 0.6 * (TAU * minute as f64 / DAY as f64).sin()
 }
 
-fn sessions(rng: &mut StdRng, minute: u64, symptom: Option<Symptom>) -> Vec<SessionCount> {
-    let share_of = |outcome| symptom.filter(|it| it.outcome == outcome).map_or(0.0, |it| it.share);
-    let active = ACTIVE_SESSIONS * cycle(minute);
-    let mut count = |event, reason: &str, (platform, version): (&str, &str), per_minute: f64| SessionCount {
-        event,
-        reason: reason.into(),
-        platform: platform.into(),
-        app_version: version.into(),
-        count: binomial(rng, active as u64, per_minute),
-        ..SessionCount::default()
-    };
+fn record_sessions(recorder: &mut Recorder, rng: &mut StdRng, minute: u64, symptom: Option<Symptom>) {
+    let now_ms = 60_000 * minute;
+    let active = (ACTIVE_SESSIONS * cycle(minute)) as u64;
+    let app = |(platform, version)| Labels::from_iter([("app_version", version), ("platform", platform)]);
+    record_batch(recorder, now_ms, &app(("web", "5.2.0")), vec![successes(Step::Connect, binomial(rng, active, 0.1))]);
     let unlinked = "USER_UNLINKED_FROM_PRIMARY";
-    let mut counts = vec![
-        count(SessionEvent::Renewed, "", ("web", "5.2.0"), 0.1 * (1.0 - share_of(Outcome::RenewalStopped))),
-        count(SessionEvent::SignedOut, "SELF_LOGOUT", ("web", "5.2.0"), 0.000_5),
-        count(SessionEvent::SignedOut, unlinked, ("android", "7.4.0"), 0.000_2),
-        // The release takes an hour to unlink its users' companions.
-        count(SessionEvent::SignedOut, unlinked, NEW_PHONE, share_of(Outcome::SignedOut) / 60.0),
-    ];
-    counts.retain(|it| it.count > 0);
-    counts
+    // The release takes an hour to unlink its users' companions.
+    let by_release = symptom.filter(|it| it.outcome == Outcome::SignedOut).map_or(0.0, |it| it.share / 60.0);
+    for (reason, actor, per_minute) in [
+        ("SELF_LOGOUT", ("web", "5.2.0"), 0.000_5),
+        (unlinked, ("android", "7.4.0"), 0.000_2),
+        (unlinked, NEW_PHONE, by_release),
+    ] {
+        for _ in 0..binomial(rng, active, per_minute) {
+            let attempt = Attempt::new(&[sources::account(rng.random()), sources::address(rng.random())], &[]);
+            recorder.record(
+                now_ms,
+                &app(actor),
+                Step::SignOut,
+                StepResult::Lost(LossReason::SignedOut(reason)),
+                &attempt,
+            );
+        }
+    }
 }
 
 impl Cluster {
-    /// Lets a minute pass, and returns what is unusual and the public condition.
-    fn step(&mut self, rng: &mut StdRng, symptom: Option<Symptom>) -> (Vec<Anomaly>, Condition) {
+    /// Lets a minute pass, and returns the records of faults.
+    fn step(&mut self, rng: &mut StdRng, symptom: Option<Symptom>) -> &[Record] {
         self.minute += 1;
         let minute = self.minute;
         let now_ms = 60_000 * self.minute;
@@ -109,69 +112,51 @@ impl Cluster {
             fault.map(|(stage, reason)| Fault { scope: Scope::PhoneVersion(NEW_PHONE.1), loss: 1.0, stage, reason });
         let scans = binomial(rng, 10_000, SCANS_PER_MINUTE * cycle(minute) / 10_000.0);
         let counts = world(minute, symptom.map_or(0.0, |it| it.share)).observe(rng, scans, fault.as_slice());
-        let counts = merge([Snapshot { sessions: sessions(rng, minute, symptom), ..counts }]);
-        let counts = Snapshot { taken_at_ms: now_ms, window_seconds: 60, ..counts };
-        self.history.save(NODE, &counts);
-        self.recent.push_front(counts);
-        self.recent.truncate(15);
+        record(&mut self.recorder, now_ms, &counts, Some(rng));
+        record_sessions(&mut self.recorder, rng, minute, symptom);
+        let windows = self.recorder.windows();
+        self.history.save(NODE, &windows.minute(minute));
         // The baseline changes ever more slowly as it grows.
         if minute.is_multiple_of((self.baseline.seconds / 600).max(1)) {
             self.history.compact(NODE, now_ms);
             self.baseline = self.history.baseline(NODE, now_ms, Default::default());
         }
-        // So do the expected renewals, which take long to compute.
-        if minute.is_multiple_of(5) {
-            self.expected_renewals = self.history.expected_renewals(NODE, now_ms, Default::default());
-        }
-        self.baseline.expected_renewals.clone_from(&self.expected_renewals);
-        let windows = [1, 5, 15].map(|minutes: u32| {
-            let counts = merge(self.recent.iter().take(minutes as usize).cloned());
-            Analysis::new(Snapshot { window_seconds: 60 * minutes, baseline: self.baseline.clone(), ..counts })
+        // The window of a minute would otherwise reach the minute before.
+        let now_ms = now_ms + 10_000;
+        let windows = [60, 300, 900].map(|seconds| {
+            Analysis::new(Snapshot { baseline: self.baseline.clone(), ..windows.snapshot(now_ms, seconds) })
         });
         let windows = windows.each_ref();
-        let anomalies = detect(&windows);
-        let fault = |anomaly: &Anomaly| {
-            let mut fault = kindred_health::faults::Fault::default();
-            fault.severity = anomaly.severity;
-            fault.symptoms = vec![anomaly.clone()];
-            fault
-        };
-        let condition = summarize_faults(&windows, &Vec::from_iter(anomalies.iter().map(fault)), 2).condition;
-        (anomalies, condition)
+        faults::update(&mut self.records, &[], &windows, &find(&windows), now_ms);
+        &self.records
     }
 }
 
 #[test]
 fn a_healthy_week_is_quiet_and_every_symptom_after_it_is_found() {
     let mut rng = StdRng::seed_from_u64(crate::seed());
-    let (history, baseline, expected_renewals, recent) = Default::default();
-    let mut cluster = Cluster { minute: 20 * DAY, history, baseline, expected_renewals, recent };
-    let mut alarms = Vec::<(u64, Vec<Anomaly>, Condition)>::new();
-    let mut last_alarm = 0;
+    let (history, baseline, recorder, records) = Default::default();
+    let mut cluster = Cluster { minute: 20 * DAY, history, baseline, recorder, records };
+    let mut alarms = std::collections::BTreeMap::new();
     for _ in 0..7 * DAY {
-        let (anomalies, condition) = cluster.step(&mut rng, None);
-        if !anomalies.is_empty() || matches!(condition, Condition::Degraded | Condition::Outage) {
-            // One chance cluster of events stays in the longest window for 15 minutes.
-            alarms.extend((cluster.minute > last_alarm + 15).then_some((
-                cluster.minute - 20 * DAY,
-                anomalies,
-                condition,
-            )));
-            last_alarm = cluster.minute;
-        }
+        alarms.extend(
+            cluster
+                .step(&mut rng, None)
+                .iter()
+                .map(|it| (it.id.clone(), (it.cause.clone(), it.symptoms[0].to_string()))),
+        );
     }
     println!("false alarms: {}", alarms.len());
     assert!(alarms.len() <= 1, "{alarms:?}");
 
     let outcomes = [Outcome::LinkFailed, Outcome::ScanUnfinished, Outcome::HandoffStalled, Outcome::SignedOut];
     let symptoms = outcomes.into_iter().flat_map(|outcome| [0.05, 0.5].map(|share| Symptom { outcome, share }));
-    for symptom in symptoms.chain([Symptom { outcome: Outcome::RenewalStopped, share: 0.5 }]) {
-        let is_named = |it: &Anomaly| {
-            it.outcome == symptom.outcome && (it.value == NEW_PHONE.1 || it.outcome == Outcome::RenewalStopped)
-        };
+    for symptom in symptoms {
+        let is_named =
+            |it: &Record| it.symptoms.iter().any(|it| it.outcome == symptom.outcome && it.value == NEW_PHONE.1);
         let mut minutes = [(); 9].map(|()| {
             let mut cluster = cluster.clone();
-            (1..=30).find(|_| cluster.step(&mut rng, Some(symptom)).0.iter().any(is_named)).unwrap_or(u32::MAX)
+            (1..=30).find(|_| cluster.step(&mut rng, Some(symptom)).iter().any(is_named)).unwrap_or(u32::MAX)
         });
         minutes.sort_unstable();
         let title = symptom.outcome.title();

@@ -1,7 +1,8 @@
-//! A random population of clients, faults that affect parts of it, and the snapshot that results.
+//! A random population of clients, faults that affect parts of it, and what happens to their attempts.
 
+use kindred_health::funnel::{ReasonCount, Segment};
 use kindred_health::outcome::Outcome;
-use kindred_health::snapshot::{Cohort, ReasonCount, Segment, Snapshot, Stage};
+use kindred_health::snapshot::{Cohort, Stage};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand_distr::{Binomial, Distribution as _};
@@ -182,7 +183,7 @@ impl World {
     }
 
     /// Draws `attempts` attempts and their outcomes.
-    pub fn observe(&self, rng: &mut StdRng, attempts: u64, faults: &[Fault]) -> Snapshot {
+    pub fn observe(&self, rng: &mut StdRng, attempts: u64, faults: &[Fault]) -> Vec<Segment> {
         let mut left = attempts;
         let mut weight_left = self.groups.iter().map(|group| group.weight).sum::<f64>();
         let mut segments = Vec::new();
@@ -191,7 +192,7 @@ impl World {
             (left, weight_left) = (left - count, weight_left - group.weight);
             segments.extend((count > 0).then(|| segment(rng, group, count, faults)));
         }
-        Snapshot { window_seconds: 300, nodes_reporting: vec!["a".into()], segments, ..Snapshot::default() }
+        segments
     }
 }
 

@@ -4,6 +4,7 @@
 mod cli;
 mod configuration;
 mod errors;
+mod facts;
 mod grpc;
 mod limits;
 mod metrics;

@@ -1,23 +1,29 @@
 //! The lead: what is wrong, for whom and since when, and the next step.
 
 use std::cmp::Reverse;
+use std::ops::Range;
 
 use kindred_health::faults::{Fault, FaultState, Severity, open_worst_first};
-use kindred_health::limits::USER_HASHES_MAX;
+use kindred_health::limits::{SUCCESSES_MIN, USER_HASHES_MAX};
 use kindred_health::snapshot::{Anomaly, Snapshot};
+use kindred_health::steps::Journey;
+use kindred_health::summary::{JourneyState, JourneyStatus};
 
-use super::success::journeys;
+use super::success::{JourneyRow, journeys};
 use super::timeline::clock;
-use super::{USERS_MIN, capitalized, count, percent};
+use super::{count, percent};
+
+const POOR_USERS_MIN: u64 = 3;
 
 /// What a snapshot is asked about.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Scope {
     /// Only an open fault can lead.
     Present,
     /// The worst fault leads, even if it has ended.
     History,
+    /// The fault leads for which an incident was open at this time.
+    Incident(Range<u64>),
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -58,19 +64,21 @@ impl<'a> Answer<'a> {
     pub fn new(snapshot: &'a Snapshot, scope: Scope) -> Self {
         let mut faults = open_worst_first(&snapshot.faults);
         faults.extend(snapshot.faults.iter().rev().filter(|fault| !fault.is_open()));
-        if scope == Scope::History {
-            faults.sort_by_key(|fault| Reverse((fault.severity, fault.users)));
+        match &scope {
+            Scope::Present => {}
+            Scope::History => faults.sort_by_key(|fault| fault.rank()),
+            Scope::Incident(open) => {
+                faults.sort_by_key(|fault| (fault.journeys.is_empty(), distance(fault, open), fault.rank()))
+            }
         }
-        let answer = if faults.first().is_some_and(|fault| fault.is_open() || scope == Scope::History) {
-            Self::of_fault(faults.remove(0), snapshot.taken_at_ms)
-        } else if !snapshot.unavailable_regions.is_empty() {
-            Self::of_regions(&snapshot.unavailable_regions)
-        } else if let Some(anomaly) =
-            snapshot.anomalies.iter().filter(|it| !is_recorded(it, &faults)).max_by_key(|it| it.count)
-        {
-            Self::of_anomaly(anomaly)
-        } else {
-            Self::of_success(snapshot, scope)
+        let leads = |fault: &Fault| match &scope {
+            Scope::Present => fault.is_open(),
+            Scope::History => true,
+            Scope::Incident(open) => fault.started_ms < open.end,
+        };
+        let answer = match faults.iter().position(|fault| leads(fault)) {
+            Some(index) => Self::of_fault(faults.remove(index), snapshot.taken_at_ms),
+            None => Self::of_success(snapshot, scope == Scope::Present, !faults.is_empty()),
         };
         Self { other_faults: faults, ..answer }
     }
@@ -82,81 +90,107 @@ impl<'a> Answer<'a> {
             let verb = if fault.is_open() { "has affected" } else { "affected" };
             detail.push(format!("It {verb} {about}{}.", count(fault.users, "user")));
         }
+        if fault.is_fact() && !fault.journeys.is_empty() {
+            let extent = if fault.severity == Severity::Outage { "most" } else { "some" };
+            let verb = if fault.state == FaultState::Active { "breaks" } else { "broke" };
+            detail.push(format!("It {verb} {} for {extent} users.", names(fault.journeys.iter().copied(), "and")));
+        }
         if fault.state == FaultState::Recovering {
-            detail.push("No further user has been affected lately, but it may return.".to_owned());
+            let evidence =
+                if fault.is_fact() { "The cause has cleared" } else { "No further user has been affected lately" };
+            detail.push(format!("{evidence}, but it may return."));
         }
         Self {
             verdict: Verdict::of(fault),
             headline: format!("{}, {}.", fault.cause, span(fault, now_ms)),
             detail: detail.join(" "),
-            next_step: fault.next_step.clone(),
+            next_step: if fault.is_fact() && fault.state != FaultState::Active {
+                String::new()
+            } else {
+                fault.next_step.clone()
+            },
             fault: Some(fault),
             anomaly: fault.symptoms.first(),
             other_faults: Vec::new(),
         }
     }
 
-    fn of_regions(regions: &[String]) -> Self {
-        Self {
-            verdict: Verdict::Critical,
-            headline: format!("Some users in {} cannot link, because a shard has no leader.", regions.join(", ")),
-            next_step: "Run `kindred ctl status` to find the nodes that are down.".to_owned(),
-            ..Self::default()
-        }
-    }
-
-    /// For an anomaly that has no fault record.
-    fn of_anomaly(anomaly: &'a Anomaly) -> Self {
-        Self {
-            verdict: Verdict::Warning,
-            headline: format!("{} are unusually frequent for {}.", capitalized(anomaly.title()), anomaly.group()),
-            detail: format!("{}.", anomaly.figures()),
-            next_step: "Find out what changed for these users, such as a release or a rollout.".to_owned(),
-            anomaly: Some(anomaly),
-            ..Self::default()
-        }
-    }
-
-    fn of_success(snapshot: &Snapshot, scope: Scope) -> Self {
-        let (sampled, sparse): (Vec<_>, Vec<_>) = journeys(snapshot).into_iter().partition(|it| it.users >= USERS_MIN);
-        let ended_ms = snapshot.faults.iter().map(|fault| fault.ended_ms).max();
+    fn of_success(snapshot: &Snapshot, is_present: bool, has_faults: bool) -> Self {
+        let works = |row: &JourneyRow| match snapshot.journeys.iter().find(|it| it.journey == row.journey) {
+            Some(JourneyStatus { state, .. }) => *state == JourneyState::Operational,
+            None => row.succeeded >= SUCCESSES_MIN,
+        };
+        let rows = journeys(snapshot);
+        let (working, unknown): (Vec<_>, Vec<_>) = rows.iter().partition(|row| works(row));
+        let ended_ms = snapshot.faults.iter().map(|fault| fault.ended_ms).max().filter(|_| is_present);
         let mut detail = Vec::new();
         detail.extend(ended_ms.map(|ms| format!("The last fault ended at {} UTC.", clock(ms, snapshot.taken_at_ms))));
-        if !sampled.is_empty() && !sparse.is_empty() {
-            let names: Vec<_> = sparse.iter().map(|it| it.journey.title().to_lowercase()).collect();
-            detail.push(format!("There are too few users to judge {}.", names.join(" or ")));
+        if !unknown.is_empty() {
+            detail.push(format!(
+                "There are not enough users to tell for {}.",
+                names(unknown.iter().map(|it| it.journey), "or")
+            ));
         }
-        let is = if scope == Scope::Present { "is" } else { "was" };
-        // Detection excuses a rate that has always been bad.
-        let poor = sampled.iter().find(|it| it.share.is_some_and(|share| share < 0.5));
-        let (verdict, headline, next_step) = if sampled.is_empty() {
-            let headline = format!("There are too few users to tell whether anything {is} wrong.");
-            (Verdict::Unknown, headline, "Choose a longer period, or test the service with `kindred probe`.")
-        } else if let Some(poor) = poor {
+        let is = if is_present { "is" } else { "was" };
+        // Detection excuses a rate that has always been bad. An app need not send history to every device.
+        let is_poor = |it: &&JourneyRow| {
+            it.journey != Journey::LoadingHistory
+                && it.lost >= POOR_USERS_MIN
+                && it.share.is_some_and(|share| share < 0.5)
+        };
+        let poor = rows.iter().find(is_poor).filter(|_| !has_faults);
+        let (verdict, headline, next_step) = if let Some(poor) = poor {
             let journey = poor.journey.title().to_lowercase();
             let headline = format!("No fault {is} open, but {journey} succeeded for {} of users.", percent(poor.share));
             (Verdict::Warning, headline, "See below at which step they were lost.")
+        } else if has_faults && !is_present {
+            (Verdict::Unknown, "No fault was recorded until the incident was closed.".to_owned(), "")
+        } else if working.is_empty() {
+            let headline = format!("There are too few users to tell whether anything {is} wrong.");
+            (Verdict::Unknown, headline, "Test the service with `kindred probe`.")
         } else if snapshot.nodes_missing.is_empty() {
-            (Verdict::Healthy, format!("Nothing {is} wrong."), "")
+            let names = names(working.iter().map(|it| it.journey), "or");
+            (
+                Verdict::Healthy,
+                if unknown.is_empty() {
+                    format!("Nothing {is} wrong.")
+                } else {
+                    format!("Nothing {is} wrong with {names}.")
+                },
+                "",
+            )
         } else {
-            let headline = format!("Nothing {is} wrong for the users of the nodes that answered.");
-            (Verdict::Unknown, headline, "Run `kindred ctl status` to check the other nodes.")
+            let headline = format!("No fault {is} known, but some nodes did not answer.");
+            (Verdict::Unknown, headline, "Run `kindred ctl status` to check them.")
         };
         Self { verdict, headline, detail: detail.join(" "), next_step: next_step.to_owned(), ..Self::default() }
     }
 }
 
-fn is_recorded(anomaly: &Anomaly, faults: &[&Fault]) -> bool {
-    faults.iter().flat_map(|fault| &fault.symptoms).any(|symptom| symptom.is_same(anomaly))
+/// How far a fault is from an incident that was open for `span`: active at its opening, during it, or before it.
+fn distance(fault: &Fault, span: &Range<u64>) -> (u8, Reverse<u64>) {
+    match (fault.started_ms <= span.start, fault.last_seen_ms >= span.start) {
+        (true, true) => (0, Reverse(0)),
+        (false, _) => (1, Reverse(0)),
+        (true, false) => (2, Reverse(fault.last_loss_ms / 60_000)),
+    }
+}
+
+/// Such as `linking a device and signing in`.
+fn names(journeys: impl Iterator<Item = Journey>, conjunction: &str) -> String {
+    match journeys.map(|journey| journey.title().to_lowercase()).collect::<Vec<_>>().as_slice() {
+        [others @ .., last] if !others.is_empty() => format!("{} {conjunction} {last}", others.join(", ")),
+        one => one.concat(),
+    }
 }
 
 /// When users were affected, such as `since 14:02:10 UTC`.
 pub fn span(fault: &Fault, now_ms: u64) -> String {
     let start = clock(fault.started_ms, now_ms);
-    if fault.is_open() {
+    if fault.state == FaultState::Active {
         format!("since {start} UTC")
     } else {
-        format!("from {start} to {} UTC", clock(fault.ended_ms, fault.started_ms))
+        format!("from {start} to {} UTC", clock(fault.ended_ms.max(fault.last_loss_ms), fault.started_ms))
     }
 }
 

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use kindred_health::snapshot::{Anomaly, Snapshot, failure_score};
-use kindred_health::steps::labels::{APP_LABEL_PREFIX, APP_VERSION, COHORT, PLATFORM, POLICY_VERSION};
-use kindred_health::steps::{Step, StepCount, Success, UserGroup, totals};
+use kindred_health::steps::labels::{APP_LABEL_PREFIX, APP_VERSION, CANDIDATE, COHORT, PLATFORM, POLICY_VERSION};
+use kindred_health::steps::{Journey, Step, StepCount, Success, UserGroup, totals};
 
 use super::USERS_MIN;
 use super::answer::Answer;
 use super::dimension::{Filter, present, select};
-use super::success::{rate, users};
+use super::success::{lost_users, rate, users};
 
 /// A group is failing if one step loses half of its users, and at least this many.
 const FAILING_USERS_MIN: u64 = 3;
@@ -21,9 +21,10 @@ pub struct GroupRow {
     pub name: String,
     /// The filter that selects the group.
     pub labels: Vec<(String, String)>,
-    /// Those of its busiest step.
-    pub users: u64,
-    /// The product of the success rates of all steps.
+    pub linked: u64,
+    /// The users who failed at any step.
+    pub lost: u64,
+    /// The product of the success rates of all journeys.
     pub share: Option<f64>,
     pub usual: Option<f64>,
     /// `None` if the group lost nobody.
@@ -32,6 +33,8 @@ pub struct GroupRow {
     /// An anomaly names the group, or a step loses half of its users.
     pub is_affected: bool,
     score: f64,
+    /// Those of its busiest step.
+    attempts: u64,
 }
 
 /// The dimension to show first.
@@ -49,11 +52,16 @@ pub fn breakdown(snapshot: &Snapshot, by: &[String], filter: &Filter) -> Vec<Gro
         steps.retain(|count| success.applies(count.step));
         steps
     };
-    let share = |steps: &[StepCount]| steps.iter().filter_map(rate).reduce(|a, b| a * b);
-    let groups = snapshot.user_groups();
+    let share = |steps: &[StepCount]| {
+        let known = Journey::ALL.into_iter().filter_map(|journey| success.share(journey, steps)).reduce(|a, b| a * b);
+        // That its devices connect says nothing about a group whose codes have led to no link.
+        let has_unused_codes =
+            steps.iter().any(|it| it.step == Step::Open) && success.share(Journey::Linking, steps).is_none();
+        known.filter(|share| *share < 1.0 || !has_unused_codes)
+    };
     let baseline = split(select(&snapshot.baseline.groups, &snapshot.baseline.label_totals, filter, &by), &by);
     let mut rows = Vec::new();
-    for (labels, members) in split(select(&groups, &snapshot.label_totals, filter, &by), &by) {
+    for (labels, members) in split(select(&snapshot.groups, &snapshot.label_totals, filter, &by), &by) {
         let steps = steps_of(&members);
         let earlier = baseline.get(&labels).map(|members| steps_of(members)).unwrap_or_default();
         let all = users(&steps);
@@ -66,19 +74,21 @@ pub fn breakdown(snapshot: &Snapshot, by: &[String], filter: &Filter) -> Vec<Gro
         let lossy = steps.iter().filter(|it| it.lost() > 0);
         rows.push(GroupRow {
             name: name(&labels, &members),
-            users: all,
+            attempts: all,
+            linked: steps.iter().find(|it| it.step == Step::Link).map_or(0, |it| it.succeeded),
+            lost: lost_users(&steps),
             share: share(&steps),
             usual: share(&earlier).filter(|_| users(&earlier) >= USERS_MIN),
             worst_step: lossy.max_by(|a, b| is_bad(a).cmp(&is_bad(b)).then(score(a).total_cmp(&score(b)))).cloned(),
             sign_outs: steps.iter().find(|it| it.step == Step::SignOut).map_or(0, StepCount::lost),
-            is_affected: steps.iter().any(is_bad),
+            is_affected: steps.iter().any(is_bad) || anomalies(snapshot).any(|anomaly| names(anomaly, &labels)),
             score: steps.iter().map(score).sum(),
             labels,
         });
     }
-    rows.retain(|row| row.users > 0);
+    rows.retain(|row| row.attempts > 0);
     rows.sort_by(|a, b| {
-        b.is_affected.cmp(&a.is_affected).then(b.score.total_cmp(&a.score)).then(b.users.cmp(&a.users))
+        b.is_affected.cmp(&a.is_affected).then(b.score.total_cmp(&a.score)).then(b.attempts.cmp(&a.attempts))
     });
     rows
 }
@@ -117,7 +127,7 @@ fn names(anomaly: &Anomaly, labels: &Filter) -> bool {
 }
 
 fn name(labels: &Filter, members: &[&UserGroup]) -> String {
-    let is_candidate = members.iter().any(|group| group.labels.get(COHORT).is_some());
+    let is_candidate = members.iter().any(|group| group.labels.get(COHORT) == Some(CANDIDATE));
     let words = labels.iter().map(|(name, value)| match name.as_str() {
         POLICY_VERSION if is_candidate => format!("policy {value} (candidate)"),
         POLICY_VERSION => format!("policy {value}"),

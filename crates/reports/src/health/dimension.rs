@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use kindred_health::snapshot::Snapshot;
 use kindred_health::steps::UserGroup;
 use kindred_health::steps::labels::{
-    APP_LABEL_PREFIX, APP_VERSION, APPROVER_APP_VERSION, APPROVER_PREFIX, BACKEND, COHORT, GATEWAY, HOME_REGION, NODE,
-    NODE_RELEASE, PLATFORM, POLICY_VERSION, REGION, SIGNED_OUT_APP_VERSION, SIGNED_OUT_PLATFORM, is_detail,
+    APP_LABEL_PREFIX, APP_VERSION, APPROVER_APP_VERSION, APPROVER_PREFIX, BACKEND, COHORT, GATEWAY, HOME_REGION,
+    METHOD, NODE, NODE_RELEASE, PLATFORM, POLICY_VERSION, REGION, SIGNED_OUT_APP_VERSION, SIGNED_OUT_PLATFORM,
+    is_detail,
 };
 use kindred_wire::labels::STANDARD_LABELS;
 
@@ -41,10 +42,9 @@ pub fn is_known(dimension: &str) -> bool {
 
 /// The dimensions that a snapshot has. The app's own labels come last, because clients can invent them.
 pub fn present(snapshot: &Snapshot) -> Vec<String> {
-    let groups = snapshot.user_groups();
-    let labels = groups.iter().chain(&snapshot.label_totals).flat_map(|group| group.labels.iter());
+    let labels = snapshot.groups.iter().chain(&snapshot.label_totals).flat_map(|group| group.labels.iter());
     let names: BTreeSet<_> = labels.map(|(name, _)| (name.contains(APP_LABEL_PREFIX), name)).collect();
-    names.into_iter().filter(|(_, name)| *name != COHORT).map(|(_, name)| name.to_owned()).collect()
+    names.into_iter().filter(|(_, name)| ![COHORT, METHOD].contains(name)).map(|(_, name)| name.to_owned()).collect()
 }
 
 /// Such as `approver OS version`.

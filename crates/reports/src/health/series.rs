@@ -2,15 +2,16 @@
 
 use std::ops::Range;
 
+use kindred_health::faults::FaultState;
+use kindred_health::funnel::Interval;
 use kindred_health::outcome::sum;
-use kindred_health::snapshot::{Interval, Snapshot};
+use kindred_health::snapshot::Snapshot;
 use kindred_health::steps::{Journey, Step, Success};
 
 use super::USERS_MIN;
 use super::answer::Answer;
 use super::success::{journeys, steps};
 use super::timeline::period;
-use crate::legacy;
 
 /// An interval with few users is averaged with those before it, over at most this many in all. Later intervals are not
 /// used, so that a fall never appears before its cause.
@@ -55,7 +56,11 @@ impl Series {
         shown.retain(|step| success.applies(*step));
         let whole = period(snapshot);
         let fault = answer.fault.map(|fault| {
-            fault.started_ms.max(whole.start)..if fault.is_open() { whole.end } else { fault.ended_ms.min(whole.end) }
+            fault.started_ms.max(whole.start)..if fault.state == FaultState::Active {
+                whole.end
+            } else {
+                fault.last_loss_ms.min(whole.end)
+            }
         });
         Self { title, points: points(snapshot, &shown), usual, fault: fault.filter(|span| span.start <= span.end) }
     }
@@ -63,10 +68,10 @@ impl Series {
 
 fn points(snapshot: &Snapshot, steps: &[Step]) -> Vec<Point> {
     let tallies: Vec<Vec<_>> =
-        steps.iter().map(|step| snapshot.series.iter().map(|at| tally(snapshot, at, *step)).collect()).collect();
+        steps.iter().map(|step| snapshot.funnel.series.iter().map(|at| tally(snapshot, at, *step)).collect()).collect();
     let mut start_ms = period(snapshot).start;
     let mut points = Vec::new();
-    for (index, interval) in snapshot.series.iter().enumerate() {
+    for (index, interval) in snapshot.funnel.series.iter().enumerate() {
         let end_ms = snapshot.taken_at_ms.saturating_sub(1_000 * u64::from(interval.age_seconds));
         let here = || tallies.iter().map(|step| step[index]);
         let lost = sum(here().map(|it| it.lost));
@@ -80,10 +85,6 @@ fn points(snapshot: &Snapshot, steps: &[Step]) -> Vec<Point> {
 }
 
 fn tally(snapshot: &Snapshot, interval: &Interval, step: Step) -> Tally {
-    if !snapshot.counts_steps {
-        let (succeeded, lost) = legacy::tally(interval, step);
-        return Tally { succeeded, lost };
-    }
     let counted = snapshot.step_series.iter().filter(|it| it.age_seconds == interval.age_seconds);
     let total = counted.flat_map(|it| &it.steps).find(|total| total.step == step);
     total.map(|total| Tally { succeeded: total.succeeded, lost: total.lost }).unwrap_or_default()

@@ -17,13 +17,15 @@ pub struct JourneyRow {
     pub journey: Journey,
     pub share: Option<f64>,
     pub usual: Option<f64>,
-    /// Those of its busiest step.
-    pub users: u64,
+    /// The attempts that completed it. One device can connect many times.
+    pub succeeded: u64,
+    /// Distinct users. In history, a user who keeps failing counts once in each minute.
+    pub lost: u64,
 }
 
-pub fn journeys(snapshot: &Snapshot) -> [JourneyRow; 3] {
+pub fn journeys(snapshot: &Snapshot) -> [JourneyRow; 4] {
     let success = Success::new(snapshot);
-    let steps = totals(snapshot.user_groups().iter());
+    let steps = totals(&snapshot.groups);
     let earlier = totals(&snapshot.baseline.groups);
     Journey::ALL.map(|journey| {
         let users = |steps: &[StepCount]| users(steps.iter().filter(|it| journey.steps().contains(&it.step)));
@@ -31,7 +33,8 @@ pub fn journeys(snapshot: &Snapshot) -> [JourneyRow; 3] {
             journey,
             share: success.share(journey, &steps),
             usual: success.share(journey, &earlier).filter(|_| users(&earlier) >= USERS_MIN),
-            users: users(&steps),
+            succeeded: snapshot.succeeded(journey.goal()),
+            lost: lost_users(steps.iter().filter(|it| journey.steps().contains(&it.step) && success.applies(it.step))),
         }
     })
 }
@@ -48,7 +51,7 @@ pub struct StepRow {
 /// The steps that the users who match `filter` attempted, in order.
 pub fn steps(snapshot: &Snapshot, filter: &Filter) -> Vec<StepRow> {
     let success = Success::new(snapshot);
-    let steps = totals(select(&snapshot.user_groups(), &snapshot.label_totals, filter, &[]));
+    let steps = totals(select(&snapshot.groups, &snapshot.label_totals, filter, &[]));
     let earlier = totals(select(&snapshot.baseline.groups, &snapshot.baseline.label_totals, filter, &[]));
     let row = |count: StepCount| {
         let earlier = earlier.iter().find(|it| it.step == count.step && it.attempts() >= USERS_MIN);
@@ -66,6 +69,10 @@ pub(super) fn rate(count: &StepCount) -> Option<f64> {
 
 pub(super) fn users<'a>(steps: impl IntoIterator<Item = &'a StepCount>) -> u64 {
     steps.into_iter().map(StepCount::attempts).max().unwrap_or_default()
+}
+
+pub(super) fn lost_users<'a>(steps: impl IntoIterator<Item = &'a StepCount>) -> u64 {
+    Loss::users_of(steps.into_iter().filter(|it| it.step != Step::SignOut).flat_map(|it| &it.losses))
 }
 
 /// The users who did not succeed, such as `20 of 44`.

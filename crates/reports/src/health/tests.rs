@@ -37,16 +37,28 @@ fn the_headline_claims_only_what_the_snapshot_shows() {
     let links = |succeeded, lost| json!([group(json!({}), "link", succeeded, lost)]);
     let ended = fault("Links fail", "outage", "ended");
     let both = json!({"faults": [ended, fault("History is slow", "warning", "active")]});
+    let during = |cause: &str, severity: &str, started_ms: u64| json!({"cause": cause, "severity": severity, "journeys": ["linking"], "started_ms": started_ms, "last_seen_ms": started_ms + 90_000});
+    let two = json!({"faults": [during("First", "warning", 60_000), during("Second", "outage", 450_000)]});
     for (fields, scope, expected) in [
         (json!({"groups": links(9, 0)}), Scope::Present, "There are too few users"),
-        (json!({"groups": links(50, 1)}), Scope::Present, "Nothing is wrong. There are too few users to judge signing"),
-        (json!({"segments": [{"linked": 50}]}), Scope::History, "Nothing was wrong."),
+        (
+            json!({"groups": links(50, 1)}),
+            Scope::Present,
+            "Nothing is wrong with linking a device. There are not enough",
+        ),
+        (json!({"groups": links(50, 0)}), Scope::History, "Nothing was wrong with linking a device."),
+        (json!({"groups": links(0, 5)}), Scope::History, "but linking a device succeeded for 0% of users"),
         (json!({"groups": links(10, 40)}), Scope::Present, "but linking a device succeeded for 20.0% of users"),
-        (json!({"groups": links(50, 0), "nodes_missing": ["a"]}), Scope::Present, "the nodes that answered"),
-        (json!({"groups": links(50, 0), "unavailable_regions": ["eu"]}), Scope::Present, "in eu cannot link"),
-        (json!({"groups": links(50, 0), "anomalies": [{"count": 9}]}), Scope::Present, "unusually frequent"),
-        (json!({"groups": links(50, 0), "faults": [ended]}), Scope::Present, "wrong. The last fault ended at 00:07:00"),
+        (json!({"groups": links(50, 0), "nodes_missing": ["a"]}), Scope::Present, "some nodes did not answer"),
+        (
+            json!({"groups": links(50, 0), "faults": [ended]}),
+            Scope::Present,
+            "device. The last fault ended at 00:07:00",
+        ),
         (both.clone(), Scope::Present, "History is slow, since 00:01:00 UTC. It has affected 30 users."),
+        (both.clone(), Scope::Incident(0..30_000), "No fault was recorded until"),
+        (two.clone(), Scope::Incident(100_000..200_000), "First"),
+        (two, Scope::Incident(500_000..550_000), "Second"),
         (both, Scope::History, "Links fail, from 00:01:00 to 00:07:00 UTC. It affected 30 users."),
     ] {
         let snapshot = snapshot(fields);
@@ -60,26 +72,31 @@ fn the_headline_claims_only_what_the_snapshot_shows() {
 fn a_loss_at_any_step_ranks_a_group_but_a_single_loss_does_not() {
     let app = |platform: &str, version: &str| json!({"platform": platform, "app_version": version});
     let snapshot = snapshot(json!({"groups": [
-        group(app("web", "1"), "answer", 850, 150),
-        group(app("web", "2"), "link", 500, 0),
-        group(app("web", "2"), "stay_linked", 100, 400),
-        group(app("windows", "1"), "link", 5, 0),
-        group(app("windows", "1"), "history", 0, 5),
-        group(app("linux", "1"), "link", 0, 1),
-        group(app("macos", "1"), "link", 900, 0),
-    ]}));
-    let expected = ["web 2 20.0%", "windows 1 0%", "web 1 85.0%", "linux 1 0%", "macos 1 100%"];
+            group(app("web", "1"), "answer", 850, 150),
+    group(app("web", "1"), "link", 850, 0),
+    group(app("web", "2"), "connect", 500, 0),
+    group(app("web", "3"), "open", 48, 0),
+    group(app("web", "3"), "connect", 9, 0),
+            group(app("web", "2"), "link", 500, 0),
+            group(app("web", "2"), "stay_linked", 100, 400),
+            group(app("windows", "1"), "link", 5, 0),
+            group(app("windows", "1"), "history", 0, 5),
+            group(app("linux", "1"), "link", 0, 1),
+            group(app("macos", "1"), "link", 900, 0),
+        ]}));
+    let expected = ["web 2 20.0%", "windows 1 0%", "web 1 85.0%", "linux 1 0%", "macos 1 100%", "web 3 -"];
     assert_eq!(ranking(&snapshot, "app_version"), expected);
     let web = breakdown(&snapshot, &["app_version".into()], &[("platform".into(), "web".into())]);
-    let worst: Vec<_> = web.iter().map(|row| (row.worst_step.as_ref().unwrap().step, row.is_affected)).collect();
+    let worst: Vec<_> =
+        web.iter().take(2).map(|row| (row.worst_step.as_ref().unwrap().step, row.is_affected)).collect();
     assert_eq!(worst, [(Step::StayLinked, true), (Step::Answer, false)]);
 }
 
 #[test]
 fn history_is_broken_down_by_its_label_totals() {
     let snapshot = snapshot(json!({
-        "groups": [group(json!({"platform": "web"}), "open", 10, 10)],
-        "label_totals": [group(json!({"gateway": "a"}), "open", 10, 0), group(json!({"gateway": "b"}), "open", 0, 10)],
+        "groups": [group(json!({"platform": "web"}), "link", 10, 10)],
+        "label_totals": [group(json!({"gateway": "a"}), "link", 10, 0), group(json!({"gateway": "b"}), "link", 0, 10)],
     }));
     assert_eq!(dimension::present(&snapshot), ["gateway", "platform"]);
     assert_eq!(ranking(&snapshot, "gateway"), ["b 0%", "a 100%"]);

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use kindred_health::faults::FaultState;
 use kindred_health::snapshot::{OperatorAction, Snapshot};
 use kindred_process::output::timestamp;
 
@@ -55,9 +56,11 @@ pub fn events(snapshot: &Snapshot) -> Vec<Event> {
     }
     for fault in &snapshot.faults {
         push(fault.started_ms, EventKind::FaultBegan, fault.cause.clone());
-        push(fault.detected_ms, EventKind::FaultDetected, fault.cause.clone());
-        if !fault.is_open() {
-            push(fault.ended_ms, EventKind::FaultEnded, fault.cause.clone());
+        if !fault.is_fact() {
+            push(fault.detected_ms, EventKind::FaultDetected, fault.cause.clone());
+        }
+        if !fault.is_open() || (fault.is_fact() && fault.state == FaultState::Recovering) {
+            push(fault.ended_ms.max(fault.last_loss_ms), EventKind::FaultEnded, fault.cause.clone());
         }
     }
     events.sort_by_key(|event| event.wall_ms);

@@ -9,7 +9,7 @@ pub struct Tolerance {
     /// Whether a leader has a majority of the voters.
     pub quorum: bool,
     /// How many more nodes may fail.
-    pub(super) nodes: usize,
+    pub nodes: usize,
     /// Whether any one zone may fail. The nodes of a region that name no zone count as one zone.
     pub(super) zone: bool,
     /// Whether any one region may fail.

@@ -7,7 +7,7 @@ use kindred_core::id::ShardId;
 use kindred_core::state_machine::events::Event;
 
 use crate::app::App;
-use crate::pb::status::v1::{Baseline, Fault, GatewayStanding, Segment, Snapshot, TicketRefusal};
+use crate::pb::status::v1::{Baseline, FactLogs, Fault, GatewayStanding, Segment, Snapshot, TicketRefusal};
 
 /// Maximum size of a [`HealthRequest`] or [`HealthReply`].
 pub const HEALTH_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -56,18 +56,21 @@ pub struct HealthRequest {
     /// Asks the same of this account's latest tickets; empty for none.
     #[prost(bytes = "vec", tag = "10")]
     pub account: Vec<u8>,
-    /// Asks for the receiver's fault records.
+    /// Asks for the receiver's fault records, and for its fact logs beyond `known_facts`.
     #[prost(bool, tag = "11")]
     pub wants_faults: bool,
     /// Like `callers`, for the devices that opened these tickets.
     #[prost(message, repeated, tag = "12")]
     pub openers: Vec<CallerNote>,
+    /// The sequence number of each fact log that the sender has, by its instance.
+    #[prost(btree_map = "fixed64, uint64", tag = "13")]
+    pub known_facts: BTreeMap<u64, u64>,
     /// What the sender knows of gateways. It asks for the same of the receiver.
     #[prost(message, optional, tag = "20")]
     pub gateways: Option<GatewayNotes>,
 }
 
-/// A peer's answer to a [`HealthRequest`].
+/// A peer's answer to a [`HealthRequest`]. Tag 8 is reserved.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct HealthReply {
     #[prost(message, optional, tag = "1")]
@@ -87,9 +90,8 @@ pub struct HealthReply {
     pub tickets: Vec<TicketNote>,
     #[prost(message, repeated, tag = "7")]
     pub faults: Vec<Fault>,
-    /// Comes with the baseline, if the renewal interval is too long for a window to show the sessions in use.
-    #[prost(uint64, tag = "8")]
-    pub hourly_renewals: u64,
+    #[prost(message, optional, tag = "9")]
+    pub facts: Option<FactLogs>,
     #[prost(message, optional, tag = "20")]
     pub gateways: Option<GatewayNotes>,
 }
@@ -213,6 +215,9 @@ pub struct Origin {
     /// Empty if the attempt has no ticket.
     #[prost(bytes = "vec", tag = "10")]
     pub ticket: Vec<u8>,
+    /// Whether the ticket was opened for a typed code. Only its opening says so.
+    #[prost(bool, tag = "11")]
+    pub is_code: bool,
 }
 
 /// An attempt that failed or was declined.

@@ -126,17 +126,12 @@ groups:
         annotations:
           summary: The cluster sheds more than 5% of calls.
           runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredoverloaded
-      - alert: KindredPairingsFailing
-        expr: |-
-          sum by (cluster, namespace, job) (rate(kindred_frontend_pairing_failures_total{stage!="history"}[10m]))
-            > sum by (cluster, namespace, job) (rate(kindred_frontend_pairing_steps_total{step="linked"}[10m])) / 3
-          and sum by (cluster, namespace, job) (rate(kindred_frontend_pairing_failures_total{stage!="history"}[2m]))
-            > sum by (cluster, namespace, job) (rate(kindred_frontend_pairing_steps_total{step="linked"}[2m])) / 3
-          and sum by (cluster, namespace, job) (rate(kindred_frontend_pairing_failures_total{stage!="history"}[10m])) > 3 / 60
+      - alert: KindredOutage
+        expr: max by (cluster, namespace, job, kind) (kindred_frontend_facts{critical="true"}) > 0
         labels: {severity: critical}
         annotations:
-          summary: More than a quarter of the attempts to link a device fail.
-          runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredpairingsfailing
+          summary: A known fault keeps users out ({{ $labels.kind }}).
+          runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredoutage
       - alert: KindredLinksUnusual
         expr: |-
           max by (cluster, namespace, job) (
@@ -169,19 +164,17 @@ groups:
           runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredusersaffected
       - alert: KindredFaultOpen
         expr: max by (cluster, namespace, job) (kindred_frontend_faults{severity=~"notice|warning"}) > 0
+        for: 2m
         labels: {severity: warning}
         annotations:
           summary: Health has found a fault that is minor or unconfirmed.
           runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredfaultopen
       - alert: KindredRenewalsStopped
-        expr: |-
-          max by (cluster, namespace, job) (
-            kindred_frontend_anomalies{outcome=~"renewal_refused|renewal_stopped"}
-          ) > 0
+        expr: max by (cluster, namespace, job) (kindred_frontend_anomalies{outcome="renewal_refused"}) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: Unusually many sessions are refused a token, or have stopped asking for one.
+          summary: Unusually many sessions are refused a token.
           runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredrenewalsstopped
       - alert: KindredSlowCommits
         expr: histogram_quantile(0.99, rate(kindred_replica_proposal_seconds_bucket[5m])) > 1

@@ -2,9 +2,9 @@
 
 use kindred_health::faults::Fault;
 use kindred_health::snapshot::Snapshot;
-use kindred_health::steps::Journey;
+use kindred_process::output::{thousands, timestamp};
 use kindred_reports::health::answer::{Answer, Verdict, span, standing};
-use kindred_reports::health::breakdown::anomalies;
+
 use kindred_reports::health::series::Series;
 use kindred_reports::health::success::{JourneyRow, journeys};
 use kindred_reports::health::timeline::{events, period};
@@ -39,7 +39,7 @@ pub(crate) fn lead(answer: &Answer<'_>) -> Lead {
 
 pub(crate) fn push_evidence(page: &mut Page, snapshot: &Snapshot, answer: &Answer<'_>) {
     page.push(success(snapshot, answer));
-    if let Some(fault) = answer.fault {
+    if let Some(fault) = answer.fault.filter(|fault| !fault.is_fact()) {
         page.push(affected(fault, page.is_standalone()));
     }
     if !answer.other_faults.is_empty() {
@@ -48,19 +48,27 @@ pub(crate) fn push_evidence(page: &mut Page, snapshot: &Snapshot, answer: &Answe
     }
 }
 
-pub(crate) fn figure(snapshot: &Snapshot, row: &JourneyRow) -> Figure {
+pub(crate) fn figure(snapshot: &Snapshot, row: &JourneyRow, period: &str) -> Figure {
     let has_losses = row.share.is_some_and(|share| share < 1.0);
-    let is_affected = has_losses && anomalies(snapshot).any(|it| row.journey.steps().contains(&it.step));
-    // Every token renewal counts, so these are not distinct users.
-    let noun = if row.journey == Journey::StayingConnected { "attempt" } else { "user" };
+    let is_affected = has_losses && snapshot.faults.iter().any(|it| it.is_open() && it.journeys.contains(&row.journey));
+
     let usual = row.usual.map(|usual| format!(", usually {}", percent(Some(usual)))).unwrap_or_default();
     let tone = if is_affected { Tone::Bad } else { Tone::Neutral };
-    Figure::new(row.journey.title(), &percent(row.share).replace('-', "–"), &(count(row.users, noun) + &usual), tone)
+    Figure::new(
+        row.journey.title(),
+        &percent(row.share).replace('-', "–"),
+        &(format!("{} succeeded, {} lost{period}", thousands(row.succeeded), count(row.lost, "user")) + &usual),
+        tone,
+    )
 }
 
 fn success(snapshot: &Snapshot, answer: &Answer<'_>) -> Section {
-    let section = Section::new("Users who succeeded");
-    if snapshot.user_groups().is_empty() {
+    let section = Section::new(&format!(
+        "Success in the {} until {}",
+        duration(1_000 * u64::from(snapshot.window_seconds)),
+        timestamp(snapshot.taken_at_ms)
+    ));
+    if snapshot.groups.is_empty() {
         return section.with(Empty { text: "Nobody signed in, linked or connected in this period.", command: "" });
     }
     let hint = match snapshot.baseline.seconds {
@@ -68,7 +76,7 @@ fn success(snapshot: &Snapshot, answer: &Answer<'_>) -> Section {
         _ if snapshot.baseline.is_established() => String::new(),
         seconds => format!("The usual levels come from only {} of history.", duration(1_000 * seconds)),
     };
-    let figures = journeys(snapshot).iter().map(|row| figure(snapshot, row)).collect();
+    let figures = journeys(snapshot).iter().map(|row| figure(snapshot, row, "")).collect();
     let trend = Trend::new(&Series::new(snapshot, answer), &events(snapshot), &period(snapshot));
     section.hint(&hint).with(Figures { figures }).with(trend)
 }
@@ -98,7 +106,11 @@ fn faults(faults: &[&Fault], now_ms: u64) -> Table {
         let (tone, next_step) =
             if it.is_open() { (tone(Verdict::of(it)), &*it.next_step) } else { (Tone::Neutral, "") };
         let state = Cell::badge(tone, standing(it)).note(span(it, now_ms));
-        [state, Cell::number(it.users), Cell::name(&it.cause).note(next_step)]
+        [
+            state,
+            if it.users == 0 { Cell::text("") } else { Cell::number(it.users) },
+            Cell::name(&it.cause).note(next_step),
+        ]
     });
     Table::new("Faults", ["State", ">Users", "Cause"], rows)
 }

@@ -101,10 +101,6 @@ fn push_tables(page: &mut Page, snapshot: &Snapshot, query: &Query, by: String) 
 }
 
 fn push_notices(page: &mut Page, snapshot: &Snapshot) {
-    if !snapshot.unavailable_regions.is_empty() {
-        let text = format!("Some pairings cannot proceed in {}.", snapshot.unavailable_regions.join(", "));
-        page.push(Notice::new(Tone::Bad, "A shard has no leader", &text).link("See shards", "/"));
-    }
     for incident in &snapshot.incidents {
         page.push(incidents::notice(incident.id, &incident.region, &incident.message));
     }

@@ -14,8 +14,8 @@ use crate::view::Tone;
 use crate::view::table::{Cell, Table};
 use crate::view::text::{duration, sentence};
 
-pub(crate) const STEPS_HINT: &str = "A user counts as lost once, however often they retry. Durations are accurate \
-    within a factor of two. Reports are what clients told Diagnose.";
+pub(crate) const STEPS_HINT: &str = "A user counts as lost once, however often they retry, or in history once a \
+    minute. Durations are accurate within a factor of two. Reports are what clients told Diagnose.";
 pub(crate) const GROUPS_HINT: &str = "Worst first. Success is the share of users who get through every step.";
 
 pub(crate) fn steps(snapshot: &Snapshot, filter: &Filter) -> Table {
@@ -57,13 +57,14 @@ pub(crate) fn groups(groups: &[GroupRow], href: impl Fn(&GroupRow) -> String) ->
             Cell::name(&it.name).link(href(it)),
             success_cell(it.share, it.is_affected),
             Cell::text(percent(it.usual)),
-            Cell::number(it.users),
+            Cell::number(it.linked),
+            Cell::number(it.lost),
             Cell::number(it.sign_outs),
             Cell::text(worst.map_or("", |count| count.step.title())).note(lost),
             Cell::code(worst.map_or("", success::main_reason)),
         ]
     });
-    let labels = ["Group", "Success", ">Usual", ">Users", ">Sign-outs", "Worst step", "Main reason"];
+    let labels = ["Group", "Success", ">Usual", ">Linked", ">Lost users", ">Sign-outs", "Worst step", "Main reason"];
     Table::new("Groups", labels, rows).or_empty("This period has no counts by this dimension.")
 }
 

@@ -8,8 +8,9 @@ use kindred_core::crypto::canonical::REF_LEN;
 use kindred_core::id::{AccountId, PublicKey, RegionIndex, RequestId, Slot, TicketId};
 use kindred_core::model::{Device, Ticket, TicketState};
 use kindred_core::state_machine::query::{Answer, Query};
-use kindred_health::recorder::{Observation, label};
+
 use kindred_health::snapshot::Stage;
+use kindred_health::steps::labels::label;
 use kindred_health::steps::{self, StepResult};
 use kindred_wire::pb::pairing::v1 as pb;
 use kindred_wire::pb::session::v1::DeviceProof;
@@ -128,17 +129,15 @@ impl TrackedCall {
         }
     }
 
-    /// Records the result and returns it. The funnel's steps are counted where they commit, not here.
+    /// Records the result and returns it. Successes are counted where they commit, not here.
     pub(crate) fn finish<T>(mut self, result: Result<T, Failure>) -> Result<T, Failure> {
         let ms = self.monitor.counts.now_ms().saturating_sub(self.started_ms);
         match (self.call.take(), &result) {
             (Some(call), Err(failure)) => refused(&self.monitor, call, failure),
             (Some(Call::Open { key, device, labels, .. }), Ok(_)) => {
                 if let (Some(shards), Some(key)) = (self.monitor.shards.upgrade(), PublicKey::from_slice(&key)) {
-                    let latency = Observation::Latency { stage: Stage::Open, ms };
-                    let success = Observation::Step(steps::Step::Open, StepResult::Succeeded(Some(ms)));
                     let origin = Origin { labels: labels.to_string(), ..new_origin(shards.as_ref(), &device, &key) };
-                    self.monitor.counts.count(&origin, &[latency, success]);
+                    self.monitor.counts.count(&origin, &[(steps::Step::Open, StepResult::Took(ms))]);
                 }
             }
             (Some(Call::Step(Step { stage: Stage::Scan, account, ticket: Some(id), caller, home })), Ok(_)) => {

@@ -4,18 +4,19 @@ use std::sync::{Arc, Weak};
 
 use kindred_core::env::Env;
 use kindred_core::id::{RegionIndex, TicketId};
-use kindred_core::limits::CODE_TICKET_TTL_MS;
+use kindred_core::limits::HANDOFF_FIRST_HEARTBEAT_MS;
 use kindred_core::model::{Device, TicketTerms, Trial};
 use kindred_health::faults::Fault;
 use kindred_health::guardrail::{ArmCounts, TrialLedger};
-use kindred_health::limits::{REPEAT_MS, RETRY_GRACE_MS};
+use kindred_health::limits::{ANSWER_DEADLINE_MS, REPEAT_MS, RETRY_GRACE_MS};
 use kindred_health::recorder::retries::{LatestValues, RecentKeys};
-use kindred_health::recorder::{Observation, Recorder, SegmentKey, UNKNOWN};
-use kindred_health::snapshot::{Anomaly, Cohort, Marker, OperatorAction, SessionCount, Snapshot, Stage};
-use kindred_health::steps::{Attempt, Labels, Step, StepResult, UserGroup, labels};
+use kindred_health::recorder::{Deadlines, Recorder};
+use kindred_health::snapshot::{Anomaly, Cohort, Marker, OperatorAction, Snapshot, Stage};
+use kindred_health::steps::{Attempt, Labels, LossReason, Step, StepResult, UserGroup, labels};
 use kindred_wire::labels::PROBE_PLATFORM;
-use kindred_wire::pb::error::v1::Reason;
+use kindred_wire::pb::error::v1::Reason as PbReason;
 use kindred_wire::pb::status::v1 as pb;
+use kindred_wire::reason::Reason;
 use kindred_wire::routing::health::{Arm, ArmTotals, Ending, HealthRequest, Origin};
 use kindred_wire::shards::Shards;
 use parking_lot::Mutex;
@@ -23,7 +24,20 @@ use parking_lot::Mutex;
 use super::callers::{Caller, Callers};
 use super::endings::repeat_key;
 use super::export::Exporter;
-use crate::metrics;
+
+/// A pairing, as it is counted.
+struct Pairing {
+    labels: Labels,
+    attempt: Attempt,
+    arm: Option<Arm>,
+}
+
+/// An attempt that counts at its deadline. Its labels come from another node, possibly after its result.
+#[derive(Default)]
+struct Awaited {
+    pairing: Option<Pairing>,
+    result: Option<StepResult>,
+}
 
 pub(crate) struct Counts {
     /// Weak, because the shards hold the monitor as their observer.
@@ -38,8 +52,8 @@ pub(crate) struct Counts {
     trials: Mutex<TrialLedger>,
     /// The endings that this node has counted.
     counted: Mutex<RecentKeys>,
-    /// The scans that this node has counted, until after their deadlines.
-    own_scans: Mutex<RecentKeys>,
+    /// By ticket, or by session for a handoff.
+    awaited: Mutex<Deadlines<(Step, u128), Awaited>>,
     /// The sessions that have renewed a token here within [`REPEAT_MS`].
     renewed: Mutex<RecentKeys>,
     /// When each run of retryable errors outside a pairing began.
@@ -59,48 +73,104 @@ impl Counts {
             retries: Mutex::default(),
             counted: Mutex::new(RecentKeys::new(REPEAT_MS)),
             renewed: Mutex::new(RecentKeys::new(REPEAT_MS)),
-            own_scans: Mutex::new(RecentKeys::new(2 * CODE_TICKET_TTL_MS)),
+            awaited: Mutex::default(),
         }
     }
 
-    pub(in crate::health) fn now_ms(&self) -> u64 {
+    pub(crate) fn now_ms(&self) -> u64 {
         self.env.clock.monotonic_ms().saturating_add(self.clock_offset_ms)
     }
 
-    pub(in crate::health) fn count(&self, origin: &Origin, observations: &[Observation]) {
-        self.count_after(0, origin, observations);
+    /// Counts steps of one pairing.
+    pub(in crate::health) fn count(&self, origin: &Origin, results: &[(Step, StepResult)]) {
+        let Some(pairing) = self.describe(origin) else { return };
+        for &(step, result) in results {
+            self.exporter.lock().export(&pairing.labels, step, result);
+            self.record(self.now_ms(), &pairing, step, result);
+        }
     }
 
-    /// Counts in the windows as if it happened `delay_ms` from now. The metrics change at once.
-    pub(in crate::health) fn count_after(&self, delay_ms: u64, origin: &Origin, observations: &[Observation]) {
-        if origin.platform == PROBE_PLATFORM
-            || origin.approver.as_ref().is_some_and(|app| app.platform == PROBE_PLATFORM)
-        {
-            return;
+    /// `None` for the probe.
+    fn describe(&self, origin: &Origin) -> Option<Pairing> {
+        let approver = origin.approver.as_ref();
+        if origin.platform == PROBE_PLATFORM || approver.is_some_and(|app| app.platform == PROBE_PLATFORM) {
+            return None;
         }
-        let Some(map) = self.shards.upgrade().map(|shards| shards.map()) else { return };
-        let region = |index: u32| map.regions.get(index as usize).map_or(UNKNOWN, |region| region.name.as_str());
-        let app = (&*origin.platform, &*origin.app_version);
-        let cohort = cohort(origin.arm.map(|arm| arm.is_candidate));
-        let approver = origin.approver.as_ref().map(|app| (&*app.platform, &*app.version));
-        let key = SegmentKey::new(region(origin.region), app, origin.policy_version, cohort)
-            .with_approver(origin.home.map_or("", region), approver);
+        let map = self.shards.upgrade()?.map();
+        let region =
+            |index: u32| map.regions.get(index as usize).map_or(labels::UNKNOWN, |region| region.name.as_str());
+        let policy = origin.policy_version.to_string();
+        let pairs = [
+            (labels::APP_VERSION, Some(origin.app_version.as_str())),
+            (labels::APPROVER_APP_VERSION, approver.map(|app| &*app.version)),
+            (labels::PLATFORM, Some(&origin.platform)),
+            (labels::APPROVER_PLATFORM, approver.map(|app| &*app.platform)),
+            (labels::REGION, Some(region(origin.region))),
+            (labels::HOME_REGION, origin.home.map(region)),
+            (labels::POLICY_VERSION, Some(&policy)),
+            (labels::COHORT, origin.arm.map(|arm| if arm.is_candidate { labels::CANDIDATE } else { labels::CONTROL })),
+            (labels::METHOD, origin.is_code.then_some("code")),
+        ];
+        let mut labels: Labels = pairs.into_iter().filter_map(|(dimension, value)| Some((dimension, value?))).collect();
+        if let Some(opener) = TicketId::from_slice(&origin.ticket).and_then(|id| self.openers.get(&id.0)) {
+            labels.append(&opener.labels);
+        }
+        labels.append(&origin.labels);
+        Some(Pairing { labels, attempt: Attempt::new(&origin.sources, &origin.ticket), arm: origin.arm })
+    }
+
+    fn record(&self, at_ms: u64, Pairing { labels, attempt, arm }: &Pairing, step: Step, result: StepResult) {
+        self.recorder.lock().record(at_ms, labels, step, result, attempt);
+        if let Some(Arm { rollout, stage, is_candidate }) = *arm {
+            let platform = labels.get(labels::PLATFORM).unwrap_or_default();
+            self.trials.lock().record((rollout, stage, is_candidate), platform, step, result, attempt);
+        }
+    }
+
+    /// Starts to wait for the answer to a scan.
+    pub(super) fn expect_answer(&self, ticket: TicketId, ttl_ms: u64) {
+        let due_ms = self.now_ms() + ttl_ms.min(ANSWER_DEADLINE_MS);
+        self.awaited.lock().insert(answer_key(ticket), due_ms, Awaited::default());
+    }
+
+    pub(super) fn describe_scan(&self, ticket: TicketId, origin: &Origin) {
+        let pairing = self.describe(origin);
+        self.awaited
+            .lock()
+            .get_mut(&answer_key(ticket))
+            .into_iter()
+            .zip([pairing])
+            .for_each(|(it, pairing)| it.pairing = pairing);
+    }
+
+    /// Does nothing unless this node waits for the answer.
+    pub(super) fn count_answer(&self, ticket: TicketId, result: StepResult) {
+        if let Some(awaited) = self.awaited.lock().get_mut(&answer_key(ticket)) {
+            awaited.result.get_or_insert(result);
+        }
+    }
+
+    /// Counts a handoff that has begun as late as one that has not.
+    pub(super) fn count_handoff_start(&self, origin: &Origin, session: u128) {
+        let awaited = Awaited { pairing: self.describe(origin), result: Some(StepResult::Succeeded(None)) };
+        self.awaited.lock().insert((Step::HistoryStart, session), self.now_ms() + HANDOFF_FIRST_HEARTBEAT_MS, awaited);
+    }
+
+    /// Counts the attempts whose deadline has passed.
+    pub(crate) fn count_due(&self) {
         let now_ms = self.now_ms();
-        let has_step = observations.iter().any(|observation| matches!(observation, Observation::Step(..)));
-        let opener = TicketId::from_slice(&origin.ticket).filter(|_| has_step).and_then(|id| self.openers.get(&id.0));
-        let details = [opener.as_ref().map_or("", |opener| &opener.labels), &origin.labels];
-        let attempt = Attempt::new(&origin.sources, &origin.ticket);
-        self.recorder.lock().record_pairing(now_ms, delay_ms, &key, observations, &attempt, details);
-        observations.iter().for_each(|observation| self.exporter.lock().export(&key, *observation));
-        if let Some(Arm { rollout, stage, is_candidate }) = origin.arm {
-            let arm = ((rollout, stage, is_candidate), app.0);
-            self.trials.lock().record(now_ms, delay_ms, arm, observations, &origin.sources);
+        while let Some((due_ms, (step, _), Awaited { pairing, result })) = { self.awaited.lock().take_due(now_ms) } {
+            let result = result.unwrap_or(StepResult::Lost(LossReason::NoAnswer));
+            if let Some(pairing) = pairing {
+                self.exporter.lock().export(&pairing.labels, step, result);
+                self.record(due_ms, &pairing, step, result);
+            }
         }
     }
 
     /// Counts a step that is not part of a pairing.
     pub(in crate::health) fn count_step(&self, labels: &Labels, step: Step, result: StepResult, sources: &[u32]) {
-        self.recorder.lock().record_step(self.now_ms(), labels, step, result, &Attempt::new(sources, &[]));
+        self.recorder.lock().record(self.now_ms(), labels, step, result, &Attempt::new(sources, &[]));
     }
 
     /// Only the node that served an approval knows how long it took, and that node does not know the companion.
@@ -110,10 +180,6 @@ impl Counts {
             labels.append(&caller.labels);
             self.count_step(&labels, Step::Approve, StepResult::Took(ms), &[]);
         }
-    }
-
-    pub(super) fn count_answer(&self, ticket: TicketId, result: StepResult) {
-        self.recorder.lock().record_answer(ticket.0, result);
     }
 
     /// Notes a retryable error, and returns whether its retries have outlasted the grace period.
@@ -134,19 +200,10 @@ impl Counts {
         self.renewed.lock().insert(self.now_ms(), session)
     }
 
-    pub(in crate::health) fn add_own_scan(&self, ticket: TicketId, ttl_ms: u64) {
-        let now_ms = self.now_ms();
-        self.own_scans.lock().insert(now_ms, scan_key(ticket));
-        self.recorder.lock().expect_answer(now_ms, ticket.0, ttl_ms);
-    }
-
-    pub(in crate::health) fn is_own_scan(&self, ticket: TicketId) -> bool {
-        self.own_scans.lock().contains(self.now_ms(), scan_key(ticket))
-    }
-
     /// Counts an ending unless it repeats a recent one.
     pub(in crate::health) fn count_ending(&self, ending: &Ending) {
-        let (Ok(stage), Ok(reason)) = (pb::Stage::try_from(ending.stage), Reason::try_from(ending.reason)) else {
+        let reason = PbReason::try_from(ending.reason).ok().and_then(|it| Reason::from_name(it.as_str_name()));
+        let (Ok(stage), Some(reason)) = (pb::Stage::try_from(ending.stage), reason) else {
             return;
         };
         let key = repeat_key(ending.attempt, ending.is_declined.then_some(ending.reason), ending.origin.arm);
@@ -155,28 +212,13 @@ impl Counts {
         if let Some(ticket) = TicketId::from_slice(&ending.origin.ticket).filter(|_| stage >= Stage::Approve) {
             self.count_answer(ticket, StepResult::Succeeded(None));
         }
-        if self.is_first_lately(key) {
-            let ended = if ending.is_declined { Observation::Declined } else { Observation::Failed };
-            let name = reason.as_str_name();
-            let lost = Observation::Step(Step::of_stage(stage), StepResult::Lost(name));
-            let is_by_scanner = stage == Stage::Scan && !ending.origin.sources.is_empty();
-            match reason {
-                // The funnel has this ticket already.
-                Reason::TicketCancelled if is_by_scanner => self.count(&ending.origin, &[lost]),
-                // The ticket was either never scanned, or is a scan without an answer.
-                Reason::TicketCancelled => self.count(&ending.origin, &[ended(stage, name)]),
-                _ => self.count(&ending.origin, &[ended(stage, name), lost]),
-            }
+        // A ticket that its companion cancels was either never scanned, or is a scan without an answer.
+        let is_by_companion =
+            reason == Reason::TicketCancelled && (stage != Stage::Scan || ending.origin.sources.is_empty());
+        if !is_by_companion && self.is_first_lately(key) {
+            let reason = if ending.is_declined { LossReason::Declined(reason) } else { LossReason::Refused(reason) };
+            self.count(&ending.origin, &[(Step::of_stage(stage), StepResult::Lost(reason))]);
         }
-    }
-
-    pub(in crate::health) fn count_sign_out(&self, reason: &'static str) {
-        self.recorder.lock().record_sign_out(self.now_ms(), reason);
-        ::metrics::counter!(metrics::SIGN_OUTS, "reason" => reason).increment(1);
-    }
-
-    pub(in crate::health) fn count_session(&self, count: SessionCount) {
-        self.recorder.lock().record_session(self.now_ms(), count);
     }
 
     pub(crate) fn record_anomaly(&self, anomaly: &Anomaly) {
@@ -201,8 +243,9 @@ impl Counts {
     }
 
     pub(in crate::health) fn arm_totals(&self, arm: &Arm) -> ArmTotals {
+        self.count_due();
         let ArmCounts { counts, link_sources, platforms } =
-            self.trials.lock().counts(self.now_ms(), (arm.rollout, arm.stage, arm.is_candidate));
+            self.trials.lock().counts((arm.rollout, arm.stage, arm.is_candidate));
         let platforms = platforms.into_iter().map(|(name, counts)| (name, counts.into())).collect();
         ArmTotals { counts: Some(counts.into()), link_sources: link_sources.0, platforms }
     }
@@ -210,27 +253,26 @@ impl Counts {
     /// The counts of each minute that has changed since the last call.
     pub(in crate::health) fn take_changed_minutes(&self) -> Vec<Snapshot> {
         let mut recorder = self.recorder.lock();
-        let minutes = recorder.take_changed_minutes(self.now_ms());
+        let minutes = recorder.take_changed_minutes();
         let windows = recorder.windows();
         drop(recorder);
         minutes.into_iter().map(|number| windows.minute(number)).collect()
     }
 
-    pub(in crate::health) fn restore(&self, minute: &Snapshot) {
+    pub(in crate::health) fn restore(&self, minute: Snapshot) {
         self.recorder.lock().restore(self.now_ms(), minute);
     }
 
     pub(in crate::health) fn snapshot(&self, window_seconds: u32) -> Snapshot {
         let now_ms = self.now_ms();
-        self.recorder.lock().count_due_answers(now_ms);
+        self.count_due();
         let windows = self.recorder.lock().windows();
-        Snapshot { taken_at_ms: now_ms, ..windows.snapshot(now_ms, window_seconds) }.on_clock(self.env.clock.wall_ms())
+        windows.snapshot(now_ms, window_seconds).on_clock(self.env.clock.wall_ms())
     }
 }
 
-/// The end of a ticket's id is a hash.
-fn scan_key(ticket: TicketId) -> u64 {
-    u128::from_be_bytes(ticket.0) as u64
+fn answer_key(ticket: TicketId) -> (Step, u128) {
+    (Step::Answer, u128::from_be_bytes(ticket.0))
 }
 
 pub(in crate::health) fn origin(

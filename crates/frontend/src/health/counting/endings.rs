@@ -13,7 +13,7 @@ use kindred_core::id::{PublicKey, ShardId, TicketId};
 use kindred_core::model::TicketState;
 use kindred_core::state_machine::events::{Event, TicketEvent, TicketStep};
 use kindred_health::limits::RETRY_GRACE_MS;
-use kindred_health::recorder::Observation;
+
 use kindred_health::recorder::retries::{GraceQueue, RecentKeys};
 use kindred_health::snapshot::Stage;
 use kindred_wire::pb::status::v1 as pb;
@@ -27,7 +27,7 @@ use super::callers::Callers;
 use super::calls::{Call, attribute};
 use super::classify::Class;
 use super::counts::{Counts, ticket_origin};
-use super::handoffs::count_handoff;
+use super::handoffs::HandoffCount;
 use super::ticket_reads::{Tickets, read_tickets};
 use crate::health::ticket_log::TicketLog;
 
@@ -47,7 +47,7 @@ const PROGRESS_KEPT_MS: u64 = RETRY_GRACE_MS + 3_000;
 pub(in crate::health) enum Deferred {
     Refusal(Call, Failure),
     /// The ticket replaces the origin's segment, unless it is gone.
-    Handoff(TicketId, Origin, Vec<Observation>),
+    Handoff(TicketId, Origin, HandoffCount),
 }
 
 pub(in crate::health) struct Refusal {
@@ -272,14 +272,10 @@ impl Endings {
             let ticket = ticket_of(&item).and_then(|id| tickets.get(&id)).map(Arc::as_ref);
             match item {
                 Deferred::Refusal(call, failure) => attribute(self, shards, &call, ticket, &failure),
-                Deferred::Handoff(id, origin, observations) => {
+                Deferred::Handoff(id, origin, count) => {
                     let known = ticket.map(|it| ticket_origin(&id, &it.requester.device, it.terms.as_ref()));
                     let Origin { home, approver, sources, labels, .. } = origin.clone();
-                    count_handoff(
-                        &self.counts,
-                        &Origin { home, approver, sources, labels, ..known.unwrap_or(origin) },
-                        &observations,
-                    );
+                    count.add_to(&self.counts, &Origin { home, approver, sources, labels, ..known.unwrap_or(origin) });
                 }
             }
         }

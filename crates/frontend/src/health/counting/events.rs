@@ -4,9 +4,9 @@ use kindred_core::id::ShardId;
 use kindred_core::model::Rejection;
 use kindred_core::state_machine::events::{Event, Link, TicketEvent, TicketStep};
 use kindred_health::limits::RELINK_MS;
-use kindred_health::recorder::Observation;
+
 use kindred_health::snapshot::Stage;
-use kindred_health::steps::{REPEATED_LINK, Step, StepResult};
+use kindred_health::steps::{LossReason, Step, StepResult};
 use kindred_wire::reason::Reason;
 use kindred_wire::routing::health::Origin;
 use kindred_wire::status::Failure;
@@ -58,14 +58,14 @@ fn count_link(monitor: &Monitor, shard: ShardId, link: &Link) {
     }
     let (Some(ticket), Some(shards)) = (link.ticket, monitor.shards.upgrade()) else { return };
     let is_repeat = !is_app_login && link.lookalike_age_ms.is_some_and(|age_ms| age_ms < RELINK_MS);
-    let result = if is_repeat { StepResult::Lost(REPEATED_LINK) } else { StepResult::Succeeded(None) };
+    let result = if is_repeat { StepResult::Lost(LossReason::RepeatedLink) } else { StepResult::Succeeded(None) };
     let home = shards.map().home(shard).map(|home| home.0.into());
     let origin =
         Origin { home, ticket: ticket.0.into(), ..origin(ticket.region(), &link.device, link.policy_version, None) };
     let counts = monitor.counts.clone();
     let account = link.companion.account.clone();
     monitor.callers.when_known(ticket.0, move |caller| {
-        counts.count(&caller.describe(origin, account.as_bytes()), &[Observation::Step(Step::StayLinked, result)]);
+        counts.count(&caller.describe(origin, account.as_bytes()), &[(Step::StayLinked, result)]);
     });
 }
 
@@ -74,7 +74,7 @@ fn answer(step: &TicketStep) -> Option<StepResult> {
     match step {
         TicketStep::Approved { since_scan_ms } => Some(StepResult::Succeeded(Some(*since_scan_ms))),
         TicketStep::Ended { reason: Rejection::TicketCancelled, .. } => {
-            Some(StepResult::Lost(Reason::TicketCancelled.name()))
+            Some(StepResult::Lost(LossReason::Declined(Reason::TicketCancelled)))
         }
         TicketStep::Ended { .. } => Some(StepResult::Succeeded(None)),
         _ => None,
@@ -82,55 +82,49 @@ fn answer(step: &TicketStep) -> Option<StepResult> {
 }
 
 fn count_ticket(monitor: &Monitor, event: &TicketEvent, linked_ms: Option<u64>, is_proposer: bool) {
-    let counts = &monitor.counts;
+    let counts = monitor.counts.clone();
+    // The answer counts on the node that counted the scan, even after a change of leader.
     answer(&event.step).into_iter().for_each(|result| counts.count_answer(event.ticket, result));
-    // An unfinished scan counts on the node that counted the scan, even after a change of leader. Otherwise a node
-    // that restarts would take away the scans and leave their failures.
-    let unfinished = match &event.step {
-        TicketStep::Unapproved => Some(Reason::TicketExpired),
-        TicketStep::Ended { reason: Rejection::TicketCancelled, was_scanned: true, was_approved: false } => {
-            Some(Reason::TicketCancelled)
-        }
-        _ => None,
-    };
-    let unfinished = unfinished.filter(|_| counts.is_own_scan(event.ticket));
-    if !is_proposer && unfinished.is_none() {
+    if !is_proposer {
         return;
     }
     let origin = ticket_origin(&event.ticket, &event.device, event.terms.as_ref());
-    let Some(approver) = event.approver.clone() else { return count_step(counts, origin, event, linked_ms) };
+    if let TicketStep::Opened { is_code } = event.step {
+        let origin = Origin { is_code, ..origin };
+        return monitor
+            .counts
+            .openers
+            .when_known(event.ticket.0, move |_| counts.count(&origin, &[(Step::Open, StepResult::Succeeded(None))]));
+    }
+    let Some(approver) = event.approver.clone() else { return count_step(&counts, origin, event, linked_ms) };
     if matches!(event.step, TicketStep::Scanned { .. }) {
-        counts.add_own_scan(event.ticket, event.ttl_ms);
+        counts.expect_answer(event.ticket, event.ttl_ms);
         // The account's leader counts the handoff.
         if let (Some(opener), Some(shards)) = (counts.openers.get(&event.ticket.0), monitor.shards.upgrade()) {
             counts.openers.forward(event.ticket.0, &opener, &[shards.map().account(approver.home, &approver.account)]);
         }
     }
-    let counts = counts.clone();
     let event = event.clone();
     monitor.callers.when_known(event.ticket.0, move |caller| {
         let home = Some(approver.home.0.into());
-        let origin = Origin { home, ..caller.describe(origin, approver.account.as_bytes()) };
-        // A scan and its failure both count at the deadline, so that every window has both or neither.
-        if let Some(reason) = unfinished {
-            counts.count_after(event.ttl_ms, &origin, &[Observation::Unfinished(Stage::Approve, reason.name())]);
-        } else if matches!(event.step, TicketStep::Scanned { .. }) {
-            counts.count_after(event.ttl_ms, &origin, &[Observation::ScanDue]);
-        }
-        if is_proposer {
-            count_step(&counts, origin, &event, linked_ms);
-        }
+        count_step(&counts, Origin { home, ..caller.describe(origin, approver.account.as_bytes()) }, &event, linked_ms);
     });
 }
 
 fn count_step(counts: &Counts, origin: Origin, event: &TicketEvent, linked_ms: Option<u64>) {
-    let (observation, stage, ms) = match &event.step {
-        TicketStep::Opened { is_code: false } => return counts.count(&origin, &[Observation::Opened]),
-        TicketStep::Opened { .. } => return counts.count(&origin, &[Observation::Opened, Observation::OpenedByCode]),
-        TicketStep::Scanned { since_open_ms, .. } => (Observation::Scanned, Stage::Scan, *since_open_ms),
-        TicketStep::Approved { since_scan_ms } => (Observation::Approved, Stage::Approve, *since_scan_ms),
-        TicketStep::Linked { since_open_ms } => (Observation::Linked, Stage::Link, *since_open_ms),
-        TicketStep::Unapproved => return,
+    let linked = |ms| (Step::Link, StepResult::Succeeded(Some(ms)));
+    let approved = (Step::Approve, StepResult::Succeeded(None));
+    match &event.step {
+        TicketStep::Opened { .. } | TicketStep::Unapproved => {}
+        TicketStep::Scanned { since_open_ms, .. } => {
+            counts.describe_scan(event.ticket, &origin);
+            counts.count(&origin, &[(Step::Scan, StepResult::Succeeded(Some(*since_open_ms)))]);
+        }
+        TicketStep::Approved { .. } => match linked_ms {
+            Some(ms) => counts.count(&origin, &[approved, linked(ms)]),
+            None => counts.count(&origin, &[approved]),
+        },
+        TicketStep::Linked { since_open_ms } => counts.count(&origin, &[linked(*since_open_ms)]),
         TicketStep::Ended { reason, was_scanned, was_approved } => {
             let stage = match (was_scanned, was_approved) {
                 (_, true) => Stage::Link,
@@ -142,18 +136,6 @@ fn count_step(counts: &Counts, origin: Origin, event: &TicketEvent, linked_ms: O
             if let Some(class) = classify(stage, &failure) {
                 counts.count_ending(&ending(attempt, origin, stage, failure.reason, class == Class::Declined));
             }
-            return;
         }
-    };
-    let step = succeeded(observation, stage, ms);
-    match linked_ms {
-        Some(ms) => counts.count(&origin, [step, succeeded(Observation::Linked, Stage::Link, ms)].as_flattened()),
-        None => counts.count(&origin, &step),
     }
-}
-
-fn succeeded(observation: Observation, stage: Stage, ms: u64) -> [Observation; 3] {
-    // The funnel's later latencies include earlier steps.
-    let success = Observation::Step(Step::of_stage(stage), StepResult::Succeeded((stage == Stage::Scan).then_some(ms)));
-    [observation, Observation::Latency { stage, ms }, success]
 }

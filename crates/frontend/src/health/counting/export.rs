@@ -1,71 +1,69 @@
-//! The Prometheus metrics that mirror the funnel.
+//! The Prometheus metrics of pairings, which follow from the steps.
 
 use std::collections::BTreeMap;
 
 use ::metrics::{Counter, Histogram, Label};
-use kindred_health::recorder::{Observation, SegmentKey, common_platform};
-use kindred_health::snapshot::{Cohort, Stage};
+use kindred_health::funnel::{Ending, timed_stage};
+use kindred_health::snapshot::Stage;
+use kindred_health::steps::labels::{COHORT, PLATFORM, REGION, common_platform};
+use kindred_health::steps::{Labels, Step, StepResult};
 
 use crate::metrics;
 
 /// Keeps the series that every pairing updates, because the registry would hash all their labels each time.
 #[derive(Default)]
 pub(super) struct Exporter {
-    /// By region, and by step, platform and cohort.
-    steps: BTreeMap<(String, [&'static str; 3]), Counter>,
+    /// By step, and by region, platform and cohort.
+    steps: BTreeMap<(Step, [String; 3]), Counter>,
     latencies: BTreeMap<Stage, Histogram>,
 }
 
 impl Exporter {
     /// Updates the metrics. App versions are left out, because a series that a client invents would never go away.
-    pub(super) fn export(&mut self, key: &SegmentKey, observation: Observation) {
-        let cause = |stage: Stage, reason: &'static str| {
-            vec![Label::new("stage", stage_name(stage)), Label::new("reason", reason)]
+    pub(super) fn export(&mut self, labels: &Labels, step: Step, result: StepResult) {
+        let Some(stage) = step.stage() else { return };
+        if let (StepResult::Succeeded(Some(ms)) | StepResult::Took(ms), Some(stage)) = (result, timed_stage(step)) {
+            let register = || ::metrics::histogram!(metrics::PAIRING_STAGE_SECONDS, "stage" => stage_name(stage));
+            self.latencies.entry(stage).or_insert_with(register).record(metrics::seconds(ms));
+        }
+        let segment = || {
+            let platform = common_platform(labels.get(PLATFORM).unwrap_or_default());
+            [labels.get(REGION).unwrap_or_default(), platform, labels.get(COHORT).unwrap_or("none")].map(str::to_owned)
         };
-        let (name, labels) = match observation {
-            Observation::Opened => return self.count_step(key, "opened"),
-            Observation::OpenedByCode | Observation::ScanDue | Observation::Step(..) => return,
-            Observation::Scanned => return self.count_step(key, "scanned"),
-            Observation::Approved => return self.count_step(key, "approved"),
-            Observation::Linked => return self.count_step(key, "linked"),
-            Observation::HistoryBegun => return self.count_step(key, "history_begun"),
-            Observation::HistoryComplete => return self.count_step(key, "history_complete"),
-            Observation::Failed(stage, reason) => (metrics::PAIRING_FAILURES, with_segment(cause(stage, reason), key)),
-            Observation::Unfinished(stage, reason) => {
-                (metrics::PAIRING_UNFINISHED, with_segment(cause(stage, reason), key))
+        let with_segment = |own: Vec<Label>| {
+            let segment = [REGION, PLATFORM, COHORT].into_iter().zip(segment());
+            Vec::from_iter(own.into_iter().chain(segment.map(|(name, value)| Label::new(name, value))))
+        };
+        match (result, step_name(step)) {
+            (StepResult::Succeeded(_), Some(name)) => {
+                let register =
+                    || ::metrics::counter!(metrics::PAIRING_STEPS, with_segment(vec![Label::new("step", name)]));
+                self.steps.entry((step, segment())).or_insert_with(register).increment(1);
             }
-            Observation::Declined(stage, reason) => (metrics::PAIRING_DECLINED, cause(stage, reason)),
-            Observation::Latency { stage, ms } => {
-                let register = || ::metrics::histogram!(metrics::PAIRING_STAGE_SECONDS, "stage" => stage_name(stage));
-                return self.latencies.entry(stage).or_insert_with(register).record(metrics::seconds(ms));
+            (StepResult::Lost(reason), _) => {
+                let cause = vec![Label::new("stage", stage_name(stage)), Label::new("reason", reason.name())];
+                let (name, labels) = match Ending::of(step, reason.is_declined()) {
+                    Ending::Failed => (metrics::PAIRING_FAILURES, with_segment(cause)),
+                    Ending::Unfinished => (metrics::PAIRING_UNFINISHED, with_segment(cause)),
+                    Ending::Declined => (metrics::PAIRING_DECLINED, cause),
+                };
+                ::metrics::counter!(name, labels).increment(1);
             }
-        };
-        ::metrics::counter!(name, labels).increment(1);
-    }
-
-    fn count_step(&mut self, key: &SegmentKey, step: &'static str) {
-        let series = (key.region().to_owned(), [step, common_platform(key.platform()), cohort_name(key.cohort())]);
-        let register = || {
-            let labels = with_segment(vec![Label::new("step", step)], key);
-            ::metrics::counter!(metrics::PAIRING_STEPS, labels)
-        };
-        self.steps.entry(series).or_insert_with(register).increment(1);
+            _ => {}
+        }
     }
 }
 
-fn with_segment(mut labels: Vec<Label>, key: &SegmentKey) -> Vec<Label> {
-    labels.push(Label::new("region", key.region().to_owned()));
-    labels.push(Label::new("platform", common_platform(key.platform())));
-    labels.push(Label::new("cohort", cohort_name(key.cohort())));
-    labels
-}
-
-fn cohort_name(cohort: Cohort) -> &'static str {
-    match cohort {
-        Cohort::None => "none",
-        Cohort::Candidate => "candidate",
-        Cohort::Control => "control",
-    }
+fn step_name(step: Step) -> Option<&'static str> {
+    Some(match step {
+        Step::Open => "opened",
+        Step::Scan => "scanned",
+        Step::Approve => "approved",
+        Step::Link => "linked",
+        Step::HistoryStart => "history_begun",
+        Step::History => "history_complete",
+        _ => return None,
+    })
 }
 
 fn stage_name(stage: Stage) -> &'static str {

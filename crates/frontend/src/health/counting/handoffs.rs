@@ -14,10 +14,8 @@ use kindred_core::state_machine::events::{Companion, HandoffEnd};
 use kindred_core::state_machine::query::handoffs::{HandoffsAnswer, Selector};
 use kindred_core::state_machine::query::{Answer, Query, SessionStatus};
 use kindred_health::limits::{FOLLOWED_MAX, HISTORY_DEADLINE_MS};
-use kindred_health::outcome::SKIPPED;
-use kindred_health::recorder::Observation;
-use kindred_health::snapshot::Stage;
-use kindred_health::steps::{NOT_BEGUN, Step, StepResult, TOO_SLOW};
+
+use kindred_health::steps::{LossReason, Step, StepResult};
 use kindred_wire::routing::health::Origin;
 use kindred_wire::shards::Shards;
 use parking_lot::Mutex;
@@ -45,12 +43,26 @@ struct Followed {
     due_ms: u64,
     /// The chunks sent plus those acknowledged, and the shard time at which that sum was first read.
     progress: Option<(u64, u64)>,
-    /// Whether a stall has been counted.
-    is_counted: bool,
+    /// Whether a stall has been found.
+    is_stalled: bool,
     /// Whether its user has been counted as lost. A late end is then no success.
     is_lost: bool,
-    /// Whether its projected duration has been counted, so that a slow group shows before its transfers end.
-    is_timed: bool,
+}
+
+/// What there is to count of a handoff.
+#[derive(Clone, Copy)]
+pub(in crate::health) enum HandoffCount {
+    Begun(SessionId),
+    Ended(Step, StepResult),
+}
+
+impl HandoffCount {
+    pub(super) fn add_to(self, counts: &Counts, origin: &Origin) {
+        match self {
+            Self::Begun(session) => counts.count_handoff_start(origin, u128::from_be_bytes(session.0)),
+            Self::Ended(step, result) => counts.count(origin, &[(step, result)]),
+        }
+    }
 }
 
 #[derive(Default)]
@@ -107,43 +119,34 @@ impl Handoffs {
             self.follow(shard, companion, CHECK_INTERVAL_MS, earlier);
         }
         if is_proposer && is_first {
-            self.count(shard, &key(companion), vec![Observation::HistoryBegun]);
+            self.count(shard, &key(companion), Some(HandoffCount::Begun(companion.session)));
         }
     }
 
     pub(super) fn ended(&self, shard: ShardId, end: &HandoffEnd, is_proposer: bool) {
         let followed = self.schedule.lock().take(&key(&end.companion));
-        let declined = |reason| Observation::Declined(Stage::History, reason);
-        let mut observations = match &end.state {
-            State::Expired(stall) if followed.is_some_and(|followed| !followed.is_counted) => {
-                vec![failed(stall.map_or("EXPIRED", |stall| stalled_by(stall.owner)))]
+        let result = match &end.state {
+            _ if followed.is_some_and(|followed| followed.is_lost) => return,
+            State::Expired(stall) if followed.is_some() => {
+                StepResult::Lost(stall.map_or(LossReason::Expired, |stall| stalled_by(stall.owner)))
             }
             State::Transferring | State::Expired(_) => return,
             _ if !is_proposer => return,
-            State::Completed => {
-                vec![Observation::HistoryComplete, Observation::Latency { stage: Stage::History, ms: end.took_ms }]
-            }
-            State::Skipped => vec![declined(SKIPPED)],
-            State::Failed { failure, .. } if failure == SESSION_ENDED => vec![declined("SESSION_ENDED")],
-            State::Failed { by: Side::Source, .. } => vec![failed("SOURCE_FAILED")],
-            State::Failed { by: Side::Companion, .. } => vec![failed("COMPANION_FAILED")],
+            State::Completed => StepResult::Succeeded(Some(end.took_ms)),
+            State::Skipped => StepResult::Lost(LossReason::Skipped),
+            State::Failed { failure, .. } if failure == SESSION_ENDED => StepResult::Lost(LossReason::SessionEnded),
+            State::Failed { by: Side::Source, .. } => StepResult::Lost(LossReason::SourceFailed),
+            State::Failed { by: Side::Companion, .. } => StepResult::Lost(LossReason::CompanionFailed),
         };
-        if followed.is_none_or(|followed| !followed.is_lost) {
-            let result = match observations[0] {
-                Observation::Failed(_, reason) | Observation::Declined(_, reason) => StepResult::Lost(reason),
-                _ => StepResult::Succeeded(followed.is_none_or(|it| !it.is_timed).then_some(end.took_ms)),
-            };
-            observations.push(Observation::Step(Step::History, result));
-        }
-        self.count(shard, &key(&end.companion), observations);
+        self.count(shard, &key(&end.companion), Some(HandoffCount::Ended(Step::History, result)));
     }
 
     fn follow(self: &Arc<Self>, shard: ShardId, companion: &Companion, after_ms: u64, earlier: Option<Followed>) {
-        let is_counted = earlier.is_some_and(|earlier| earlier.is_counted);
+        let is_stalled = earlier.is_some_and(|earlier| earlier.is_stalled);
         let is_lost = earlier.is_some_and(|earlier| earlier.is_lost);
         let due_ms = self.counts.now_ms() + after_ms;
         let mut schedule = self.schedule.lock();
-        schedule.put(key(companion), Followed { shard, due_ms, progress: None, is_counted, is_lost, is_timed: false });
+        schedule.put(key(companion), Followed { shard, due_ms, progress: None, is_stalled, is_lost });
         if let Ok(runtime) = tokio::runtime::Handle::try_current()
             && !std::mem::replace(&mut schedule.is_running, true)
         {
@@ -174,11 +177,12 @@ impl Handoffs {
         let Some((due_ms, key)) = next else { return false };
         let Some(mut followed) = self.schedule.lock().followed.get(&key).copied() else { return true };
         let read = shards.query_applied(followed.shard, &Query::Handoffs(key.0.clone(), Selector::To(key.1)));
-        let (wait_ms, findings) = match read.map(|read| read.answer) {
+        let was_lost = followed.is_lost;
+        let (wait_ms, loss) = match read.map(|read| read.answer) {
             Some(Answer::Handoffs(answer)) => judge(&answer, key.1, &mut followed),
             // Without a leader no heartbeat is recorded, so silence proves nothing.
-            None if shards.has_replica(followed.shard) => (Some(HANDOFF_FIRST_HEARTBEAT_MS), Vec::new()),
-            _ => (None, Vec::new()),
+            None if shards.has_replica(followed.shard) => (Some(HANDOFF_FIRST_HEARTBEAT_MS), None),
+            _ => (None, None),
         };
         let mut schedule = self.schedule.lock();
         // An entry may have been applied since the read.
@@ -190,10 +194,12 @@ impl Handoffs {
             None => _ = schedule.take(&key),
         }
         drop(schedule);
-        let is_stuck = findings.contains(&failed(NO_PROGRESS));
-        let ticket = if findings.is_empty() { None } else { self.count(followed.shard, &key, findings) };
+        let Some(loss) = loss else { return true };
+        let step = if loss == LossReason::NotBegun { Step::HistoryStart } else { Step::History };
+        let ticket =
+            self.count(followed.shard, &key, (!was_lost).then_some(HandoffCount::Ended(step, StepResult::Lost(loss))));
         if let Some((ticket, (progress, _))) = ticket.zip(followed.progress)
-            && is_stuck
+            && loss == LossReason::NoProgress
         {
             self.tickets.note_stuck(ticket, &key.0, progress);
         }
@@ -201,13 +207,14 @@ impl Handoffs {
     }
 
     /// Counts in the segment of the ticket that linked the companion, and returns that ticket's id.
-    fn count(&self, shard: ShardId, key: &Key, observations: Vec<Observation>) -> Option<TicketId> {
+    fn count(&self, shard: ShardId, key: &Key, count: Option<HandoffCount>) -> Option<TicketId> {
         let shards = self.shards.upgrade()?;
         let (origin, id, has_ticket) = handoff_origin(shards.as_ref(), shard, key)?;
+        let Some(count) = count else { return id };
         let origin = Origin { home: shards.map().home(shard).map(|home| home.0.into()), ..origin };
         // A new primary has no ticket, but may get history too.
         let Some(id) = id else {
-            count_handoff(&self.counts, &origin, &observations);
+            count.add_to(&self.counts, &origin);
             return None;
         };
         let counts = self.counts.clone();
@@ -217,56 +224,39 @@ impl Handoffs {
         self.callers.when_known(id.0, move |caller| {
             let origin = Origin { ticket: id.0.into(), ..caller.describe(origin, account.as_bytes()) };
             match is_remote {
-                true => endings.defer(Deferred::Handoff(id, origin, observations)),
-                false => count_handoff(&counts, &origin, &observations),
+                true => endings.defer(Deferred::Handoff(id, origin, count)),
+                false => count.add_to(&counts, &origin),
             }
         });
         Some(id)
     }
 }
 
-pub(super) fn count_handoff(counts: &Counts, origin: &Origin, observations: &[Observation]) {
-    counts.count(origin, observations);
-    // A handoff that has not begun is counted this late, and every window must have both kinds or neither.
-    if observations.contains(&Observation::HistoryBegun) {
-        let begun = Observation::Step(Step::HistoryStart, StepResult::Succeeded(None));
-        counts.count_after(HANDOFF_FIRST_HEARTBEAT_MS, origin, &[begun]);
-    }
-}
-
-const NO_PROGRESS: &str = "NO_PROGRESS";
-
-/// Returns the time until the next read, if one is needed, and what there is to count.
-fn judge(answer: &HandoffsAnswer, session: SessionId, followed: &mut Followed) -> (Option<u64>, Vec<Observation>) {
+/// Returns the time until the next read, if one is needed, and what is wrong.
+fn judge(answer: &HandoffsAnswer, session: SessionId, followed: &mut Followed) -> (Option<u64>, Option<LossReason>) {
     let Some(handoff) = answer.handoffs.first() else {
         let is_live = answer.account.live_sessions().any(|live| live.id == session);
-        let lost = Observation::Step(Step::HistoryStart, StepResult::Lost(NOT_BEGUN));
-        return (
-            None,
-            if is_live { vec![Observation::Unfinished(Stage::History, NOT_BEGUN), lost] } else { Vec::new() },
-        );
+        return (None, is_live.then_some(LossReason::NotBegun));
     };
     let now_ms = answer.committed_ms;
     let stall_ms = handoff.timeouts.stall_ms;
-    if !handoff.is_open() || followed.is_counted || answer.is_read_only {
+    if !handoff.is_open() || followed.is_stalled || answer.is_read_only {
         followed.progress = None;
-        return (handoff.is_open().then_some(stall_ms), Vec::new());
+        return (handoff.is_open().then_some(stall_ms), None);
     }
     let progress = u64::from(handoff.chunks_sent) + u64::from(handoff.chunks_acked);
     let (_, since_ms) =
         *followed.progress.insert(followed.progress.filter(|it| it.0 == progress).unwrap_or((progress, now_ms)));
     let is_stuck = now_ms.saturating_sub(since_ms) >= stall_ms;
-    let reason = handoff.stall(now_ms).map(|stall| stalled_by(stall.owner)).or(is_stuck.then_some(NO_PROGRESS));
-    followed.is_counted = reason.is_some();
+    let reason =
+        handoff.stall(now_ms).map(|stall| stalled_by(stall.owner)).or(is_stuck.then_some(LossReason::NoProgress));
+    followed.is_stalled = reason.is_some();
     let until_silent_ms = handoff.next_stall_ms(now_ms).map_or(u64::MAX, |at_ms| at_ms - now_ms);
-    let projected_ms = projected_ms(handoff, now_ms);
-    let is_too_slow = projected_ms.is_some_and(|ms| ms > HISTORY_DEADLINE_MS.min(handoff.timeouts.total_ms));
-    let loss = reason.or(is_too_slow.then_some(TOO_SLOW)).filter(|_| !followed.is_lost);
+    let is_too_slow =
+        projected_ms(handoff, now_ms).is_some_and(|ms| ms > HISTORY_DEADLINE_MS.min(handoff.timeouts.total_ms));
+    let loss = reason.or(is_too_slow.then_some(LossReason::TooSlow));
     followed.is_lost |= loss.is_some();
-    let took = projected_ms.filter(|_| !followed.is_lost && !followed.is_timed).map(StepResult::Took);
-    followed.is_timed |= took.is_some();
-    let step = loss.map(StepResult::Lost).or(took).map(|result| Observation::Step(Step::History, result));
-    (Some(until_silent_ms.min(stall_ms / 4).min(PACE_KNOWN_MS)), reason.map(failed).into_iter().chain(step).collect())
+    (Some(until_silent_ms.min(stall_ms / 4).min(PACE_KNOWN_MS)), loss)
 }
 
 /// The duration of an open handoff at its pace so far, if its next chunk arrives now.
@@ -283,14 +273,10 @@ fn key(companion: &Companion) -> Key {
     (companion.account.clone(), companion.session)
 }
 
-fn failed(reason: &'static str) -> Observation {
-    Observation::Failed(Stage::History, reason)
-}
-
-fn stalled_by(side: Side) -> &'static str {
+fn stalled_by(side: Side) -> LossReason {
     match side {
-        Side::Source => "SOURCE_STALLED",
-        Side::Companion => "COMPANION_STALLED",
+        Side::Source => LossReason::SourceStalled,
+        Side::Companion => LossReason::CompanionStalled,
     }
 }
 

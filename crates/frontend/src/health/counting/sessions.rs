@@ -5,10 +5,9 @@ use std::sync::Arc;
 use kindred_core::id::{AccountId, ShardId};
 use kindred_core::state_machine::events::SignOut;
 use kindred_health::diagnosis::Report;
-use kindred_health::recorder::OPERATOR;
-use kindred_health::snapshot::{SessionCount, SessionEvent};
-use kindred_health::sources::Sources;
-use kindred_health::steps::{Labels, Step, StepResult, labels};
+use kindred_health::snapshot::Stage;
+use kindred_health::steps::labels::OPERATOR;
+use kindred_health::steps::{Labels, LossReason, Step, StepResult, labels};
 use kindred_wire::app::App;
 use kindred_wire::caller::backend_name;
 use kindred_wire::convert;
@@ -19,6 +18,7 @@ use kindred_wire::status::Failure;
 use tonic::metadata::MetadataMap;
 
 use super::callers::{Caller, Subject};
+use super::classify::{Class, classify};
 use super::endings::hash;
 use crate::health::OIDC_PLATFORM;
 use crate::health::monitor::Monitor;
@@ -61,18 +61,6 @@ impl SessionCall {
         let linked_as = || result.ok()?.session.as_ref()?.device.as_ref().map(app_of);
         self.caller.app = self.caller.app.or_else(linked_as);
         self.count(Step::Connect, result.err());
-        let (counts, Some(account), false) = (&self.monitor.counts, &self.account, self.is_probe()) else { return };
-        match result {
-            Ok(_) => counts.count_session(one(SessionEvent::Renewed, "", self.caller.app, &[])),
-            // The other refusals pass, or are facts about the session.
-            Err(Failure { reason: reason @ (Reason::ProofInvalid | Reason::InvalidRequest), .. }) => {
-                if counts.is_first_lately(self.session) {
-                    let sources = self.caller.sources(account.as_bytes());
-                    counts.count_session(one(SessionEvent::RenewalRefused, reason.name(), self.caller.app, &sources));
-                }
-            }
-            Err(_) => {}
-        }
     }
 
     fn is_probe(&self) -> bool {
@@ -97,7 +85,10 @@ impl SessionCall {
             Some(it) if it.retry_after_ms.is_some() && !counts.has_lasted(hash(&[b"retry", account.as_bytes()])) => {
                 return;
             }
-            Some(failure) => StepResult::Lost(failure.reason.name()),
+            Some(it) if classify(Stage::Session, it) == Some(Class::Declined) => {
+                StepResult::Lost(LossReason::Declined(it.reason))
+            }
+            Some(failure) => StepResult::Lost(LossReason::Refused(failure.reason)),
         };
         let mut labels = app_labels(self.caller.app.as_ref());
         shards
@@ -137,7 +128,7 @@ pub(super) fn count_sign_out(monitor: &Monitor, sign_out: &SignOut) {
     let mut labels: Labels = signed_out.into_iter().chain(backend.map(|name| (labels::BACKEND, name))).collect();
     let counts = monitor.counts.clone();
     let reason = convert::end_reason_name(*reason);
-    counts.count_sign_out(reason);
+    ::metrics::counter!(crate::metrics::SIGN_OUTS, "reason" => reason).increment(1);
     // These ends are routine, so they lose no user, however many come at once.
     let is_app_logout = device.platform == OIDC_PLATFORM
         && operator.as_ref().is_some_and(|name| OIDC_ROUTINE_ENDS.iter().any(|end| name.ends_with(end)));
@@ -153,8 +144,7 @@ pub(super) fn count_sign_out(monitor: &Monitor, sign_out: &SignOut) {
         let sources = caller.sources(account.as_bytes());
         labels.append(app_labels(Some(&app)).as_str());
         labels.append(&caller.labels);
-        counts.count_step(&labels, Step::SignOut, StepResult::Lost(reason), &sources);
-        counts.count_session(one(SessionEvent::SignedOut, reason, Some(app), &sources));
+        counts.count_step(&labels, Step::SignOut, StepResult::Lost(LossReason::SignedOut(reason)), &sources);
     };
     if is_by_device { monitor.callers.when_known(command.0, count) } else { count(&Caller::default()) }
 }
@@ -174,9 +164,4 @@ fn app_of(device: &Device) -> App {
 
 fn app_labels(app: Option<&App>) -> Labels {
     app.into_iter().flat_map(|app| [(labels::APP_VERSION, &*app.version), (labels::PLATFORM, &app.platform)]).collect()
-}
-
-fn one(event: SessionEvent, reason: &str, app: Option<App>, sources: &[u32]) -> SessionCount {
-    let App { platform, version: app_version } = app.unwrap_or_default();
-    SessionCount { event, reason: reason.to_owned(), platform, app_version, count: 1, sources: Sources::of(sources) }
 }

@@ -532,6 +532,14 @@ impl Action for admin::UpdateIncidentRequest {
     }
 }
 
+impl Action for kindred_wire::pb::status::v1::PostNoticeRequest {
+    type Reply = kindred_wire::pb::status::v1::PostNoticeReply;
+
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject::default().with(format!("message={}", self.message)))
+    }
+}
+
 impl Action for admin::CloseIncidentRequest {
     type Reply = admin::CloseIncidentReply;
 

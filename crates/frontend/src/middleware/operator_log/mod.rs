@@ -14,8 +14,8 @@ use std::sync::Arc;
 
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _};
-use kindred_health::recorder::label;
 use kindred_health::snapshot::OperatorAction;
+use kindred_health::steps::labels::label;
 use kindred_wire::caller::{Caller, Role, backend_name};
 use kindred_wire::reason::Reason;
 use tonic::{Request, Response, Status};

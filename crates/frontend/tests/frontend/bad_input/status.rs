@@ -25,7 +25,10 @@ pub fn request(fixture: &Fixture, name: &str, case: Case) -> Vec<u8> {
             let steps = vec![pb::StepCount { step, succeeded: 1, ..Default::default() }];
             let groups = vec![pb::UserGroup { labels: String::new(), steps }];
             let report = Some(pb::GatewayReport { name, ..Default::default() });
-            pb::ReportGatewayRequest { report, groups, is_resent: false }.encode_to_vec()
+            pb::ReportGatewayRequest { report, groups, is_resent: false, facts: None }.encode_to_vec()
+        }
+        "PostNotice" => {
+            pb::PostNoticeRequest { message: "x".repeat(if case == Case::Oversized { 257 } else { 8 }) }.encode_to_vec()
         }
         "GetSummary" => pb::GetSummaryRequest {}.encode_to_vec(),
         "Diagnose" => pb::DiagnoseRequest {

@@ -270,7 +270,7 @@ async fn forged_proofs_from_one_address_prefix_count_as_few_failures() {
     let failures = async || {
         sleep(Duration::from_millis(500)).await;
         let snapshot = Snapshot::from(cluster.client(&[OPS]).health(3_600).await.unwrap());
-        snapshot.segments.iter().map(|segment| segment.failed()).sum::<u64>()
+        snapshot.funnel.segments.iter().map(|segment| segment.failed()).sum::<u64>()
     };
     for (prefix, expected) in [("192.0.2", 3), ("192.0.3", 6)] {
         for host in 0..40 {

@@ -10,8 +10,8 @@ use kindred_core::limits::{HANDOFF_TIMEOUT_MS_MIN, QR_TICKET_TTL_MS};
 use kindred_core::linking::LinkingPolicy;
 use kindred_core::model::StepUp;
 use kindred_health::latency::bucket;
-use kindred_health::limits::{REPEAT_MS, RETRY_GRACE_MS};
-use kindred_health::snapshot::{Cohort, SessionEvent, Stage};
+use kindred_health::limits::{ANSWER_DEADLINE_MS, REPEAT_MS, RETRY_GRACE_MS};
+use kindred_health::snapshot::{Cohort, Stage};
 use kindred_health::steps::{self, Step};
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::ShardError;
@@ -51,10 +51,11 @@ async fn each_step_counts_once_whichever_node_repeats_it() {
             cluster.client(&[node]).approve(&phone, &approval, approve).await.unwrap();
         }
         assert_eq!(companion.scan(&cluster, &mut phone).await.unwrap_err().reason(), Some(Reason::TicketAlreadyUsed));
+        pass(&cluster, ANSWER_DEADLINE_MS).await;
 
         let snapshot = snapshot(&cluster).await;
         assert_eq!(snapshot.nodes_reporting, ["a", "b", "c", "d"]);
-        let [segment] = &snapshot.segments[..] else { panic!("{snapshot:?}") };
+        let [segment] = &snapshot.funnel.segments[..] else { panic!("{snapshot:?}") };
         assert_eq!([&segment.region, &segment.platform, &segment.app_version], ["north", "web", "1.0"]);
         assert_eq!((funnel(segment), segment.failures.len(), segment.declined.len()), ([1, 1, 1, 1, 0], 0, 0));
         let slowest = [Stage::Scan, Stage::Approve, Stage::Link].map(|stage| segment.latency[&stage].len() - 1);
@@ -112,10 +113,10 @@ async fn abandoned_and_declined_tickets_are_not_failures() {
     pass(&cluster, 2 * QR_TICKET_TTL_MS).await;
 
     let snapshot = snapshot(&cluster).await;
-    let [segment] = &snapshot.segments[..] else { panic!("{snapshot:?}") };
+    let [segment] = &snapshot.funnel.segments[..] else { panic!("{snapshot:?}") };
     assert_eq!((funnel(segment), segment.attempts()), ([5, 2, 0, 0, 0], 0));
-    assert_eq!(listed(&segment.declined), "Scan CODE_MISMATCH 1, Scan TICKET_CANCELLED 1, Approve TICKET_DENIED 1");
-    assert_eq!((listed(&segment.unfinished).as_str(), segment.scans_due), ("Approve TICKET_EXPIRED 1", 2));
+    assert_eq!(listed(&segment.declined), "Scan CODE_MISMATCH 1, Approve TICKET_DENIED 1");
+    assert_eq!((listed(&segment.unfinished).as_str(), segment.scans_due), ("Approve NO_ANSWER 1", 2));
 }
 
 #[tokio::test(start_paused = true)]
@@ -225,7 +226,7 @@ async fn check_refusals_by_policy(are_shards_remote: bool) {
                 assert_eq!(companion.link(&cluster, &mut phone).await.is_err(), is_candidate, "{expected}");
             }
         }
-        let segments = snapshot(&cluster).await.segments;
+        let segments = snapshot(&cluster).await.funnel.segments;
         let rows = segments.iter().map(|row| (row.cohort, row.policy_version, row.linked, listed(&row.failures)));
         let expected = [(Cohort::Control, 0, 1, String::new()), (Cohort::Candidate, 1, 0, expected.into())];
         assert_eq!(rows.collect::<Vec<_>>(), expected);
@@ -258,7 +259,7 @@ async fn every_end_of_a_handoff_is_counted_in_its_tickets_segment() {
         }
     }
     let snapshot = snapshot(&cluster).await;
-    let [segment] = &snapshot.segments[..] else { panic!("{snapshot:?}") };
+    let [segment] = &snapshot.funnel.segments[..] else { panic!("{snapshot:?}") };
     assert_eq!((segment.cohort, funnel(segment), segment.failed()), (Cohort::Candidate, [5, 5, 5, 5, 1], 0));
     assert_eq!(listed(&segment.failures), "History COMPANION_FAILED 1, History SOURCE_STALLED 1");
     assert_eq!(listed(&segment.declined), "History SESSION_ENDED 1, History SKIPPED 1");
@@ -313,10 +314,10 @@ async fn the_app_that_a_phone_runs_now_counts_instead_of_the_one_at_registration
     updated.unlink(&phone, &receipt.session, cluster.request()).await.unwrap();
 
     let snapshot = snapshot(&cluster).await;
-    let linked = snapshot.approver_segments.iter().find(|segment| segment.linked == 1).unwrap();
+    let linked = snapshot.funnel.approver_segments.iter().find(|segment| segment.linked == 1).unwrap();
     assert_eq!([&linked.approver_platform, &linked.approver_app_version], ["ios", "8.1.0"]);
-    let sign_out = snapshot.sessions.iter().find(|count| count.event == SessionEvent::SignedOut).unwrap();
-    assert_eq!([&sign_out.platform, &sign_out.app_version], ["ios", "8.1.0"]);
+    let sign_out = &snapshot.groups.iter().find(|group| group.step(Step::SignOut).is_some()).unwrap().labels;
+    assert_eq!(["platform", "app_version"].map(|name| sign_out.get(name).unwrap()), ["ios", "8.1.0"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -359,7 +360,10 @@ async fn each_sign_out_counts_once_under_its_reason() {
         ("SELF_LOGOUT", 1),
         ("USER_UNLINKED_FROM_PRIMARY", 1),
     ];
-    assert_eq!(snapshot(&cluster).await.sign_outs, expected.map(|(reason, count)| (reason.to_owned(), count)).into());
+    assert_eq!(
+        snapshot(&cluster).await.funnel.sign_outs,
+        expected.map(|(reason, count)| (reason.to_owned(), count)).into()
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -375,7 +379,7 @@ async fn failures_are_counted_without_a_leader_and_a_missing_node_is_named() {
     pass(&cluster, RETRY_GRACE_MS).await;
     let snapshot = snapshot(&cluster).await;
     assert_eq!((snapshot.nodes_reporting.concat(), snapshot.nodes_missing.concat()), ("bcd".into(), "a".into()));
-    assert_eq!(snapshot.unavailable_regions, REGIONS);
+
     assert_eq!(listed(&totals(&cluster).await.failures), "Open SHARD_UNAVAILABLE 12");
 }
 
@@ -424,7 +428,7 @@ async fn joins_app_logins_and_expiries_lose_no_user() {
     let counts = steps::totals(&snapshot.groups);
     assert!(counts.iter().all(|count| count.losses.is_empty()), "{counts:?}");
     assert!(counts.iter().any(|count| (count.step, count.succeeded) == (Step::SignIn, 3)), "{counts:?}");
-    assert_eq!(Vec::from_iter(snapshot.sign_outs), [("SESSION_EXPIRED".to_owned(), 1)]);
+    assert_eq!(Vec::from_iter(snapshot.funnel.sign_outs), [("SESSION_EXPIRED".to_owned(), 1)]);
     assert_eq!(cluster.client(&[OPS]).pairings(&phone.account).await.unwrap().handoffs, []);
 }
 
@@ -447,5 +451,5 @@ async fn app_login_loses_no_user_through_ignored_history_or_a_logout() {
     let snapshot = snapshot(&cluster).await;
     let counts = steps::totals(&snapshot.groups);
     assert!(counts.iter().all(|count| count.losses.is_empty()), "{counts:?}");
-    assert_eq!(Vec::from_iter(snapshot.sign_outs), [("ADMIN_REVOKED".to_owned(), 1)]);
+    assert_eq!(Vec::from_iter(snapshot.funnel.sign_outs), [("ADMIN_REVOKED".to_owned(), 1)]);
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use kindred_gateway::{Config, Ownership, PublicGateway};
+use kindred_wire::gateways::MISSING_AFTER_MS;
 use kindred_wire::pb::status::v1 as pb;
 use kindred_wire::pb::status::v1::gateways_client::GatewaysClient;
 
@@ -22,7 +23,7 @@ async fn a_batch_that_is_sent_to_several_nodes_counts_once_and_only_as_a_gateway
     let groups = vec![pb::UserGroup { labels: "platform=w\u{1b}b\npolicy_version=1\nlabel.<=x\n".into(), steps }];
     for (sequence, node) in [(1, "north"), (2, "north"), (3, "west")] {
         let report = Some(pb::GatewayReport { name: "edge".into(), sequence, batch: 1, ..Default::default() });
-        let request = pb::ReportGatewayRequest { report, groups: groups.clone(), is_resent: sequence > 1 };
+        let request = pb::ReportGatewayRequest { report, groups: groups.clone(), is_resent: sequence > 1, facts: None };
         GatewaysClient::new(cluster.channel(node)).report_gateway(request).await.unwrap();
     }
     let snapshot = snapshot(&cluster).await;
@@ -46,8 +47,8 @@ async fn another_node_finds_that_a_gateway_has_crashed() {
     };
     tokio::time::timeout(Duration::from_secs(30), reported).await.unwrap();
     serving.abort();
-    for expected in [pb::GatewayState::Live, pb::GatewayState::Live, pb::GatewayState::Missing] {
-        cluster.advance(10_000);
+    for expected in [pb::GatewayState::Live; 3].into_iter().chain([pb::GatewayState::Missing]) {
+        cluster.advance(MISSING_AFTER_MS / 4);
         assert_eq!(states(&cluster).await, [expected]);
     }
     let clocks = cluster.client(&[OPS]).list_gateways().await.unwrap().node_clock_offsets_ms;

@@ -10,8 +10,8 @@ use std::time::Duration;
 use kindred_client::{Approve, Client, Device, Error, LinkedDevice, Qr};
 use kindred_core::linking::{LinkingPolicy, LinkingStep, Plan, Stage as RolloutStage, bucket};
 use kindred_core::model::{Device as DeviceInfo, Requester};
-use kindred_health::merge::add_counts;
-use kindred_health::snapshot::{ReasonCount, Segment, Snapshot};
+use kindred_health::funnel::{ReasonCount, Segment};
+use kindred_health::snapshot::Snapshot;
 
 use crate::support::{Cluster, OPS};
 
@@ -88,9 +88,7 @@ async fn snapshot(cluster: &Cluster) -> Snapshot {
 }
 
 async fn totals(cluster: &Cluster) -> Segment {
-    let mut totals = Segment::default();
-    snapshot(cluster).await.segments.iter().for_each(|segment| add_counts(&mut totals, segment));
-    totals
+    Segment::total(&snapshot(cluster).await.funnel.segments)
 }
 
 fn funnel(counts: &Segment) -> [u64; 5] {

@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 
 use kindred_core::cluster::settings::{CHANGEABLE, FIXED};
 use kindred_core::limits::ARCHIVE_LAG_MS_MAX;
+use kindred_health::facts::FactKind;
 use kindred_health::faults::{Fault, FaultState, Severity, open_worst_first};
-use kindred_health::outcome::Outcome;
-use kindred_health::snapshot::{Anomaly, Snapshot};
+
 use kindred_node::damage::Damage;
 use kindred_process::output::timestamp;
 use kindred_wire::pb::admin::v1::{ArchiveStanding, NodeStanding, NodeState, ShardStanding, Survival};
 
 use super::Level::{Degraded, Healthy, Unhealthy};
-use super::gateways::Gateway;
+
 use super::{FORMING, Facts, Finding, Level, Linking, NO_MEMBERS, USERS_AFFECTED, is_caught_up};
 use crate::topology::balance::{Balance, assigned, copying_to};
 use crate::topology::tolerance::Tolerance;
@@ -326,33 +326,25 @@ fn linking_notices(linking: &Linking) -> Vec<Finding> {
     incident.into_iter().chain(halted).collect()
 }
 
-/// The open faults, worst first, and any [`unrecorded_anomalies`]. Omits what the findings about `gateways` say.
-pub(super) fn users(snapshot: &Snapshot, gateways: &[Gateway]) -> Vec<Finding> {
-    let is_listed = |symptom: &Anomaly| gateways.iter().any(|gateway| gateway.has_finding_for(symptom));
-    let is_repeat = |it: &Fault| !it.symptoms.is_empty() && it.symptoms.iter().all(is_listed);
-    let faults = open_worst_first(&snapshot.faults).into_iter().filter(|it| !is_repeat(it)).map(fault);
-    unrecorded_anomalies(snapshot).map(anomaly).chain(faults).collect()
-}
-
-/// The anomalies that affect users while no fault says so. A record opens a few seconds after its anomaly.
-fn unrecorded_anomalies(snapshot: &Snapshot) -> impl Iterator<Item = &Anomaly> {
-    let is_recorded = snapshot.faults.iter().any(|fault| fault.is_open() && fault.severity != Severity::Notice);
-    snapshot.anomalies.iter().filter(move |it| !is_recorded && it.severity != Severity::Notice)
+/// The open faults, worst first. Omits the notices that another finding gives with more detail.
+pub(super) fn users(faults: &[Fault]) -> Vec<Finding> {
+    use FactKind::{ArchiveLagging, DiskLow, GatewayMissing, NodeDown};
+    let is_repeat = |it: &Fault| {
+        it.severity == Severity::Notice
+            && matches!(it.kind(), Some(NodeDown | DiskLow | ArchiveLagging | GatewayMissing))
+    };
+    open_worst_first(faults).into_iter().filter(|it| !is_repeat(it)).map(fault).collect()
 }
 
 fn fault(fault: &Fault) -> Finding {
-    let kind = if fault.severity == Severity::Notice { "fault_open" } else { USERS_AFFECTED };
+    let kind = if fault.severity == Severity::Notice || fault.state == FaultState::Recovering {
+        "fault_open"
+    } else {
+        USERS_AFFECTED
+    };
     let state = if fault.state == FaultState::Recovering { "; recovering" } else { "" };
     let message = format!("{} (since {}{state}).", fault.cause, timestamp(fault.started_ms));
     Finding::new(kind, Healthy, message, &fault.next_step)
-}
-
-fn anomaly(anomaly: &Anomaly) -> Finding {
-    let next_step = match anomaly.outcome {
-        Outcome::SignedOut => "`kindred ctl sign-outs` lists the accounts. See docs/how-to/incidents-and-rollouts.md.",
-        _ => "`kindred ctl health` shows the groups. See docs/how-to/incidents-and-rollouts.md.",
-    };
-    Finding::new(USERS_AFFECTED, Healthy, anomaly.to_string(), next_step)
 }
 
 pub(super) fn unread_anomalies(cause: &str) -> Finding {

@@ -4,8 +4,6 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use kindred_health::snapshot::Anomaly;
-use kindred_health::steps::labels::GATEWAY;
 use kindred_process::output::duration;
 use kindred_wire::pb::status::v1 as pb;
 use serde::{Deserialize, Serialize};
@@ -64,12 +62,6 @@ impl Gateway {
         let mut all: Vec<_> = list.gateways.iter().map(Self::new).collect();
         all.sort_by_key(|it| (it.is_stopped(), it.is_live(), it.differences.is_empty()));
         all
-    }
-
-    /// Whether the symptom is this gateway's silence, which [`findings`] reports too.
-    pub(super) fn has_finding_for(&self, symptom: &Anomaly) -> bool {
-        let is_named = symptom.labels.iter().any(|label| label == (GATEWAY, self.name.as_str()));
-        symptom.reason == "GATEWAY_MISSING" && is_named && !self.is_live() && !self.is_stopped()
     }
 
     fn new(standing: &pb::GatewayStanding) -> Self {

@@ -218,11 +218,11 @@ impl Report {
     }
 
     /// Adds what users experience, or why that could not be read. Either is a notice, because a rolling restart must
-    /// not wait for a broken app to be fixed. Call it after [`Self::with_gateways`].
+    /// not wait for a broken app to be fixed.
     pub fn with_health(mut self, snapshot: Result<Snapshot, String>) -> Self {
         match snapshot {
             Ok(snapshot) => {
-                self.notices.splice(..0, findings::users(&snapshot, self.gateways.as_deref().unwrap_or_default()));
+                self.notices.splice(..0, findings::users(&snapshot.faults));
                 self.faults = Some(open_worst_first(&snapshot.faults).into_iter().cloned().collect());
                 self.anomalies = Some(snapshot.anomalies);
             }
@@ -352,33 +352,8 @@ impl Linking {
 
 #[cfg(test)]
 mod tests {
-    use kindred_health::steps::Labels;
-    use kindred_wire::pb::status::v1::{GatewayReport, GatewayStanding, GatewayState};
 
     use super::*;
-
-    #[test]
-    fn a_gateway_without_reports_has_one_notice() {
-        let labels = Labels::from_iter([("gateway", "edge")]);
-        let mut fault = Fault::default();
-        fault.severity = kindred_health::faults::Severity::Notice;
-        fault.cause = "The gateway edge has stopped reporting".into();
-        fault.symptoms = vec![Anomaly { reason: "GATEWAY_MISSING".into(), labels, ..Anomaly::default() }];
-        for (state, kind) in [
-            (GatewayState::Missing, "gateway_missing"),
-            (GatewayState::Unspecified, "gateway_silent"),
-            (GatewayState::Live, "fault_open"),
-        ] {
-            let report = Some(GatewayReport { name: "edge".into(), ..Default::default() });
-            let gateways = vec![GatewayStanding { report, state: state.into(), ..Default::default() }];
-            let report = Report::new(&Default::default(), None, None)
-                .with_gateways(&ListGatewaysReply { gateways, ..Default::default() })
-                .with_health(Ok(Snapshot { faults: vec![fault.clone()], ..Snapshot::default() }));
-            let notices = report.notices.iter().filter(|it| it.message.contains("gateway edge"));
-            assert_eq!(Vec::from_iter(notices.map(|it| it.kind.as_str())), [kind]);
-            assert_eq!(report.faults.unwrap().len(), 1);
-        }
-    }
 
     #[test]
     fn faults_lead_with_their_whole_next_step_and_hide_no_problem() {

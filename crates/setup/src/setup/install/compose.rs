@@ -108,7 +108,7 @@ fn container(layout: &Layout, Deployment { shared, .. }: &Deployment, owners: &O
     };
     // Directories, because a container would not see a mounted file being replaced.
     let mut readable = vec![layout.config_dir()];
-    readable.extend(matches!(service, Service::Node | Service::Gateway).then(|| layout.agent_dir()));
+    readable.extend(matches!(service, Service::Node | Service::Gateway | Service::Probe).then(|| layout.agent_dir()));
     // Setup has checked the identity provider and the bucket with the host's CAs.
     readable.extend(Some(PathBuf::from(HOST_CAS)).filter(|path| path.exists()));
     let mounts = readable.iter().map(|path| (path, "ro")).chain(writable.iter().map(|path| (path, "rw")));

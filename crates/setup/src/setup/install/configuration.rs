@@ -136,7 +136,12 @@ fn gateway(layout: &Layout, deployment @ Deployment { shared, machine, .. }: &De
 
 fn probe(layout: &Layout, deployment: &Deployment) -> Variables {
     let origin = origins(deployment).into_iter().find(|origin| !origin.contains('*'));
+    let tls = layout.tls(Role::Gateway);
     vec![
+        ("KINDRED_PROBE_ADDRESS", deployment.machine.local(Port::Client).to_string()),
+        ("KINDRED_CERT", show(tls.certificate)),
+        ("KINDRED_KEY", show(tls.key)),
+        ("KINDRED_CACERT", show(tls.trust)),
         ("KINDRED_PROBE_URL", deployment.shared.url()),
         ("KINDRED_PROBE_ORIGIN", origin.unwrap_or_default()),
         ("KINDRED_PROBE_KEY_FILE", show(layout.config(bundle::PROBE_KEY))),

@@ -64,7 +64,7 @@ impl Checker<'_> {
         checks.push(task(Task::Machines, "this machine is a member"));
         let report = self.report().await;
         checks.push(cluster_check(&report));
-        checks.extend(report.as_ref().ok().and_then(|it| sign_in::refused_logins(it.faults.as_ref()?)));
+        checks.extend(report.as_ref().ok().and_then(|it| sign_in::users(it.faults.as_ref()?)));
         checks.extend(backups::checks(self, &status, report.as_ref().ok()).await);
         let has_failed = |it: &Task| status.outcome(*it).is_some_and(|outcome| outcome.is_err());
         checks.extend([Task::Invitations, Task::IdleSweep].into_iter().filter(has_failed).map(|it| task(it, "")));

@@ -2,8 +2,9 @@
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use kindred_gateway::metrics::JWKS_VALID;
-use kindred_health::faults::{Fault, FaultState, Severity};
-use kindred_health::steps::Step;
+use kindred_health::facts::FactKind;
+use kindred_health::faults::{Fault, FaultState};
+
 use kindred_probe::report::Report;
 use kindred_probe::{http_client, read_body};
 use serde_json::Value;
@@ -29,13 +30,14 @@ pub(super) async fn login_keys(checker: &Checker<'_>, http: &reqwest::Client) ->
     Ok(format!("the gateway has the keys of {}", deployment.shared.issuer))
 }
 
-/// A wrong issuer or audience shows only in what happens to real users.
-pub(super) fn refused_logins(faults: &[Fault]) -> Option<Check> {
-    let fault = faults.iter().find(|fault| {
-        fault.state == FaultState::Active && fault.severity != Severity::Notice && fault.step() == Step::SignIn
-    })?;
-    // The record outlasts the setup that corrects the cause.
-    Some(Check::new("logins", Err(anyhow!("{}. {}", fault.cause, fault.next_step))).with(Failure::Reported))
+/// The worst fault that affects users now, as every other status has it. A wrong issuer or audience shows only here.
+pub(super) fn users(faults: &[Fault]) -> Option<Check> {
+    // The check of the public URL runs the probe anew.
+    let mut active =
+        faults.iter().filter(|it| it.state == FaultState::Active && it.kind() != Some(FactKind::ProbeFailed));
+    let fault = active.find(|fault| !fault.journeys.is_empty())?;
+    // The record may outlast the setup that corrects the cause.
+    Some(Check::new("users", Err(anyhow!("{}. {}", fault.cause, fault.next_step))).with(Failure::Reported))
 }
 
 pub(super) async fn public_url(Checker { layout, deployment }: &Checker<'_>) -> anyhow::Result<String> {
@@ -75,14 +77,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_fault_that_keeps_users_from_signing_in_now_fails_the_check() {
-        let fails = |state: &str, severity: &str, step: &str| {
-            let fault = json!({ "state": state, "severity": severity, "symptoms": [{ "step": step }] });
-            refused_logins(&[serde_json::from_value(fault).unwrap()]).is_some_and(|check| !check.ok)
+    fn only_a_fault_that_affects_users_now_fails_the_check() {
+        let fails = |state: &str, journeys: &[&str]| {
+            let fault = json!({ "state": state, "journeys": journeys });
+            users(&[serde_json::from_value(fault).unwrap()]).is_some_and(|check| !check.ok)
         };
-        assert!(fails("active", "outage", "sign_in"));
-        assert!(!fails("recovering", "outage", "sign_in"));
-        assert!(!fails("active", "notice", "sign_in"));
-        assert!(!fails("active", "outage", "history"));
+        assert!(fails("active", &["signing_in"]) && fails("active", &["loading_history"]));
+        assert!(!fails("recovering", &["signing_in"]) && !fails("active", &[]));
     }
 }

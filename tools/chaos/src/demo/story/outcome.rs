@@ -5,7 +5,8 @@ use std::path::Path;
 
 use kindred_check::{Report, Violation};
 use kindred_health::diagnosis::Diagnosis;
-use kindred_health::snapshot::{Anomaly, Cohort, Segment};
+use kindred_health::funnel::Segment;
+use kindred_health::snapshot::{Anomaly, Cohort};
 use kindred_process::output::fields;
 use serde::Serialize;
 

@@ -9,8 +9,9 @@ use kindred_check::Level;
 use kindred_client::{Client, request_id};
 use kindred_core::id::{AccountId, SessionId};
 use kindred_health::diagnosis::{Cause, Diagnosis};
+use kindred_health::funnel::Segment;
 use kindred_health::guardrail::CANDIDATE_FAILURES_MIN;
-use kindred_health::snapshot::{Cohort, Segment, Snapshot};
+use kindred_health::snapshot::{Cohort, Snapshot};
 use kindred_recorder::driver::KnownSession;
 use kindred_wire::convert::raw;
 use kindred_wire::pb::admin::v1::{LinkingPolicy, RolloutPlan, RolloutStage, RolloutState, StartRolloutRequest};
@@ -69,7 +70,7 @@ impl Story<'_> {
         let snapshot = self
             .until(&format!("{NORMAL_LINKS} links"), async || {
                 let snapshot = self.health().await?;
-                let linked = Success::of(&snapshot.segments).linked;
+                let linked = Success::of(&snapshot.funnel.segments).linked;
                 ensure!(linked >= NORMAL_LINKS, "{linked} so far");
                 Ok(snapshot)
             })
@@ -78,12 +79,12 @@ impl Story<'_> {
             [|segment| segment.region.clone(), |segment| format!("{} {}", segment.platform, segment.app_version)];
         for name in names {
             let mut groups = BTreeMap::<String, Vec<&Segment>>::new();
-            snapshot.segments.iter().for_each(|segment| groups.entry(name(segment)).or_default().push(segment));
+            snapshot.funnel.segments.iter().for_each(|segment| groups.entry(name(segment)).or_default().push(segment));
             for (name, segments) in groups {
                 self.narrator.say(&format!("{name:16} link success {}", Success::of(segments)));
             }
         }
-        self.figures.normal = Some(Success::of(&snapshot.segments));
+        self.figures.normal = Some(Success::of(&snapshot.funnel.segments));
         self.narrator.end(&self.harness.recorder);
         Ok(())
     }
@@ -133,7 +134,7 @@ impl Story<'_> {
         // The guardrail cannot act on fewer failures, so this many occur however quickly it acts.
         let (candidate, control) = self
             .until("failures in the cohort", async || {
-                let segments = self.health().await?.segments;
+                let segments = self.health().await?.funnel.segments;
                 let [candidate, control] = [Cohort::Candidate, Cohort::Control].map(|c| Success::of_arm(&segments, c));
                 let failed = candidate.attempts - candidate.linked;
                 if failed >= next_row_at.min(CANDIDATE_FAILURES_MIN) {
@@ -209,7 +210,7 @@ impl Story<'_> {
 
     async fn recover(&mut self) -> anyhow::Result<()> {
         self.narrator.begin("recovery", "linking recovers, and the refused users try again", &[]);
-        let before = Success::of(&self.until("pairing health", async || self.health().await).await?.segments);
+        let before = Success::of(&self.until("pairing health", async || self.health().await).await?.funnel.segments);
         self.traffic.linked_since_refusal.set(0);
         self.until(&format!("{RECOVERY_LINKS} links without a refusal"), async || {
             let linked = self.traffic.linked_since_refusal.get();
@@ -225,7 +226,7 @@ impl Story<'_> {
         let relinked = results.into_iter().filter(|is_linked| *is_linked).count();
         self.figures.refused_devices_linked = relinked;
         ensure!(relinked == refused.len(), "only {relinked} of the {} refused devices linked", refused.len());
-        let segments = self.until("pairing health", async || self.health().await).await?.segments;
+        let segments = self.until("pairing health", async || self.health().await).await?.funnel.segments;
         // The arms kept growing until the rollback.
         self.figures.candidate = Some(Success::of_arm(&segments, Cohort::Candidate));
         self.figures.control = Some(Success::of_arm(&segments, Cohort::Control));
@@ -297,7 +298,7 @@ impl Story<'_> {
     /// The anomalies, and all nodes' counts of the rollout's users.
     pub(super) async fn health(&self) -> anyhow::Result<Snapshot> {
         let mut snapshot = Snapshot::from(self.operator.health(WINDOW_SECONDS).await?);
-        snapshot.segments.retain(|it| APPS.contains(&(it.platform.as_str(), it.app_version.as_str())));
+        snapshot.funnel.segments.retain(|it| APPS.contains(&(it.platform.as_str(), it.app_version.as_str())));
         ensure!(snapshot.nodes_missing.is_empty(), "no counts from {}", snapshot.nodes_missing.join(", "));
         Ok(snapshot)
     }
