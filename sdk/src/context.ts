@@ -4,7 +4,7 @@ import { type DeviceKey, generateKey, handleOf, PARAMETERS, type Sign, sign } fr
 import type { SignerKeys } from './crypto/signer.js';
 import { hex, parseId } from './encoding/bytes.js';
 import type { keepLinkExtras } from './enrollment/link-extras.js';
-import { hasReason, invalid, KindredError } from './errors.js';
+import { explainTimeout, hasReason, invalid, KindredError, type Retrying } from './errors.js';
 import { CALL_TIMEOUT_MS } from './limits.js';
 import { checkPlatform } from './platform.js';
 import { Gateway } from './rpc/gateway.js';
@@ -14,7 +14,7 @@ import type { TombstoneType } from './rpc/status.js';
 import type { diagnose } from './status/diagnose.js';
 import type { status } from './status/summary.js';
 import { indexedDbStorage } from './storage/indexed-db.js';
-import type { LinkedPhase } from './storage/record.js';
+import { type LinkedPhase, phaseId } from './storage/record.js';
 import { Store } from './storage/store.js';
 import type { CallOptions, Connection, Failure, Fetch, KindredOptions } from './types.js';
 import type { LinkRequest, Pairing } from './types.js';
@@ -26,7 +26,7 @@ export interface LiveState {
   connection: Connection;
   failure?: Failure;
   /** The transient failure that the background work is retrying. */
-  retrying?: Failure & { retryAt: number };
+  retrying?: Retrying;
   pairing?: Pairing;
   linkRequest?: LinkRequest;
 }
@@ -101,6 +101,13 @@ export class Context {
     return this.options.timeoutMs ?? CALL_TIMEOUT_MS;
   }
 
+  /** The latest failure that this tab's calls, or else the leading tab's work, are retrying. */
+  get retrying(): Retrying | undefined {
+    const live = this.live.value;
+    const isCurrent = live.phaseId === phaseId(this.store.record.value);
+    return this.gateway.retrying.value.at(-1) ?? (isCurrent ? live.retrying : undefined);
+  }
+
   /** Ends with the caller's signal, the deadline or the client. */
   scope({ signal, timeoutMs }: CallOptions = {}, defaultTimeoutMs = this.timeoutMs): Scope {
     checkTimeout(timeoutMs);
@@ -109,12 +116,21 @@ export class Context {
 
   /** Runs a public call that has the default deadline. */
   async run<T>(options: CallOptions | undefined, work: (signal: AbortSignal) => Promise<T>): Promise<T> {
-    return this.scope(options).run((signal) => abandonable(signal, work));
+    return this.#within(this.scope(options), work);
   }
 
   /** Runs a public call that waits for a person or another device, and so has no default deadline. */
   async wait<T>(options: CallOptions | undefined, work: (signal: AbortSignal) => Promise<T>): Promise<T> {
-    return this.scope(options, Infinity).run((signal) => abandonable(signal, work));
+    return this.#within(this.scope(options, Infinity), work);
+  }
+
+  /** A call that only waits, for a lock or for the background work, has no failure of its own to report. */
+  async #within<T>(scope: Scope, work: (signal: AbortSignal) => Promise<T>): Promise<T> {
+    try {
+      return await scope.run((signal) => abandonable(signal, work));
+    } catch (error) {
+      throw explainTimeout(error, this.retrying);
+    }
   }
 
   generateKey(algorithm = this.options.algorithm ?? 'P-256'): Promise<DeviceKey> {

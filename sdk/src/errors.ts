@@ -128,6 +128,15 @@ export function toFailure({ reason, advice, metadata, attempt }: KindredError): 
   return { reason, advice, metadata, attempt, ...refusalDetails(metadata) };
 }
 
+/** A failure that will be retried at `retryAt`. */
+export type Retrying = Failure & { retryAt: number };
+
+/** At a deadline, the failure that is being retried is the real cause. Other errors are returned as they are. */
+export function explainTimeout<E>(error: E, retrying: Retrying | undefined): E | KindredError {
+  if (!retrying || !hasReason(error, 'TIMED_OUT')) return error;
+  return fromFailure(retrying, { retryable: true, retryAfterMs: Math.max(0, retrying.retryAt - Date.now()) });
+}
+
 export function fromFailure({ reason, advice, metadata, attempt }: Failure, details?: Details): KindredError {
   return new KindredError(reason, advice, { metadata, attempt, ...details });
 }

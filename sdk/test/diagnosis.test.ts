@@ -6,7 +6,7 @@ import { Stage, Status } from '../src/gen/kindred/status/v1/status_pb.js';
 import { memoryStorage, parseQr } from '../src/index.js';
 import { clockAheadMs } from '../src/status/summary.js';
 import { link, newAccount, newPhone, offer, open, pair, refusal } from './support/devices.js';
-import { inLineHeaders } from './support/line.js';
+import { inLineHeaders } from './support/refusals.js';
 import { listen, Proxy, startServer } from './support/servers.js';
 
 const HOUR_MS = 3_600_000;

@@ -2,7 +2,7 @@
 
 import type { Page } from 'playwright-core';
 import { expect, onTestFinished } from 'vitest';
-import { inLineHeaders } from '../../sdk/test/support/line';
+import { inLineHeaders } from '../../sdk/test/support/refusals';
 import { capture, review, test } from './support/browser';
 import { ctl, rollOut, startGateway } from './support/cluster';
 import { eventually } from './support/eventually';

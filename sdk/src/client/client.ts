@@ -26,7 +26,7 @@ export class Client {
   /** `background` runs until the client is closed. */
   protected constructor(ctx: Context, background: () => Promise<void>) {
     this.#ctx = ctx;
-    const derive = () => toState(ctx.store.record.value, ctx.live.value, ctx.gateway.busy.value);
+    const derive = () => toState(ctx.store.record.value, ctx.live.value, ctx.gateway.retrying.value);
     this.#state = new Observable(derive());
     const refresh = () => {
       const state = derive();
@@ -34,7 +34,7 @@ export class Client {
     };
     ctx.store.record.subscribe(refresh);
     ctx.live.subscribe(refresh);
-    ctx.gateway.busy.subscribe(refresh);
+    ctx.gateway.retrying.subscribe(refresh);
     this.#background = background().catch((error: unknown) => {
       if (!ctx.lifetime.signal.aborted) throw error;
     });

@@ -2,10 +2,11 @@
 import type { LiveState } from '../context.js';
 import { base64url, fromBase64url, fromHex, fromUtf8 } from '../encoding/bytes.js';
 import { openingPairing } from '../enrollment/pairing.js';
+import type { Retrying } from '../errors.js';
 import { isBusy } from '../rpc/status.js';
 import { toDevice, toRecovery } from '../session/convert.js';
 import { type DeviceRecord, type LinkedPhase, phaseId } from '../storage/record.js';
-import type { Busy, Session, State } from '../types.js';
+import type { Session, State } from '../types.js';
 
 export function toSession(phase: LinkedPhase, clockAheadMs: number): Session {
   const { account, accountName, id, role, joined, expiresAt, ticket, policyVersion, envelope } = phase;
@@ -22,12 +23,12 @@ export function toSession(phase: LinkedPhase, clockAheadMs: number): Session {
   };
 }
 
-export function toState(record: DeviceRecord, latest: LiveState, busyCall?: Busy): State {
+export function toState(record: DeviceRecord, latest: LiveState, retryingCalls: Retrying[]): State {
   const { phase, clockAheadMs } = record;
   // The two arrive separately, so the live state may be of an earlier or later phase.
   const live: LiveState = latest.phaseId === phaseId(record) ? latest : { connection: 'online' };
   const { connection, failure, retrying } = live;
-  const busy = busyCall ?? (retrying && isBusy(retrying) ? retrying : undefined);
+  const busy = [retrying, ...retryingCalls].filter((it) => it && isBusy(it)).at(-1);
   const state: State = { status: phase.kind, connection, failure, busy, devices: [], locked: false, clockAheadMs };
   switch (phase.kind) {
     case 'unlinked':

@@ -3,8 +3,7 @@ import { firstOf, forever, Scope } from '../concurrency/abort.js';
 import { notify } from '../concurrency/observable.js';
 import type { Context, LiveState } from '../context.js';
 import { hex, randomId, utf8 } from '../encoding/bytes.js';
-import { fromFailure, hasReason, invalid } from '../errors.js';
-import { isBusy, unreachable } from '../rpc/status.js';
+import { explainTimeout, fromFailure, hasReason, invalid } from '../errors.js';
 import { withDiagnosis } from '../status/attach.js';
 import { type DeviceRecord, type LinkedPhase, type PairingPhase, phaseId } from '../storage/record.js';
 import type { LinkOptions, Pairing } from '../types.js';
@@ -49,7 +48,7 @@ export async function link(ctx: Context, options: LinkOptions, signal: AbortSign
   for (;;) {
     const starting = ctx.parts.beforeLink?.(ctx, options, signal)?.then(start) ?? start();
     const phase = await starting.catch((error: unknown) => {
-      throw withDiagnosis(ctx, error, attemptOf(fresh, undefined));
+      throw withDiagnosis(ctx, explainTimeout(error, ctx.retrying), attemptOf(fresh, undefined));
     });
     if (phase.kind === 'linked') {
       if (account !== undefined && phase.account !== hex(utf8(account))) throw alreadyLinked();
@@ -68,12 +67,12 @@ export async function link(ctx: Context, options: LinkOptions, signal: AbortSign
       show(ctx.live.value);
       return await firstOf(signal, [
         (signal) => outcomeOf(ctx, phase.id, cancelled(), signal),
-        async (signal) => {
-          // Only the wait for the owner is exempt from the default deadline.
-          await new Scope([signal], options.timeoutMs ?? ctx.timeoutMs).run(forever).catch(() => {});
-          if (!shown) throw unreachable(ctx.gateway.url, 'it has not opened a ticket yet');
-          return forever(signal);
-        },
+        // Only the wait for the owner is exempt from the default deadline.
+        (signal) =>
+          new Scope([signal], options.timeoutMs ?? ctx.timeoutMs).run(forever).catch((error: unknown) => {
+            if (!shown) throw error;
+            return forever(signal);
+          }),
       ]);
     } catch (error) {
       // A pairing left over from an earlier run may have expired long ago. The caller wants one to display.
@@ -84,21 +83,19 @@ export async function link(ctx: Context, options: LinkOptions, signal: AbortSign
   }
 }
 
-/** Adds the diagnosis to an error of `link`. At a deadline, the failure that is being retried is the real cause. */
+/** Adds the diagnosis to an error of `link`. */
 function explain(ctx: Context, error: unknown, started: PairingPhase): unknown {
   const { phase } = ctx.store.record.value;
-  if (phase.kind !== 'pairing' || phase.id !== started.id || !hasReason(error, 'TIMED_OUT', 'UNREACHABLE')) {
+  if (phase.kind !== 'pairing' || phase.id !== started.id || !hasReason(error, 'TIMED_OUT')) {
     return withDiagnosis(ctx, error, attemptOf(started, undefined));
   }
   const live: Partial<LiveState> = ctx.live.value.phaseId === phase.id ? ctx.live.value : {};
   if (live.failure?.reason === 'SIGNER_FAILED') return fromFailure(live.failure);
-  const { pairing, retrying = ctx.gateway.busy.value } = live;
-  const attempt = attemptOf(phase, pairing);
+  const { pairing } = live;
+  const { retrying } = ctx;
   // Nothing has failed: the owner has not acted yet.
   if (!retrying && (pairing?.step === 'offered' || pairing?.step === 'scanned')) return error;
-  if (!retrying || !isBusy(retrying)) return withDiagnosis(ctx, error, attempt, retrying ?? live.failure);
-  const retryAfterMs = Math.max(0, retrying.retryAt - Date.now());
-  return withDiagnosis(ctx, fromFailure(retrying, { retryable: true, retryAfterMs }), attempt);
+  return withDiagnosis(ctx, explainTimeout(error, retrying), attemptOf(phase, pairing), retrying ?? live.failure);
 }
 
 async function startOrJoin(

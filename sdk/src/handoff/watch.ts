@@ -2,6 +2,7 @@ import { firstOf } from '../concurrency/abort.js';
 import { share } from '../concurrency/share.js';
 import { argumentsOf } from '../encoding/arguments.js';
 import { fromHex } from '../encoding/bytes.js';
+import type { KindredError } from '../errors.js';
 import { Handoff } from '../gen/kindred/handoff/v1/handoff_pb.js';
 import { Backoff } from '../rpc/backoff.js';
 import { sessionCall } from '../session/calls.js';
@@ -47,9 +48,9 @@ async function stream(me: Identity, id: string, publish: (status: HandoffStatus)
   let status = unknownStatus(id);
   let failingSinceMs: number | undefined;
   // An unreachable server cannot report its own stall.
-  const onRetry = () => {
+  const onRetry = (error: KindredError) => {
     const silentMs = Math.round(performance.now() - (failingSinceMs ??= performance.now()));
-    if (silentMs >= OUTAGE_MS) publish({ ...status, stall: serverStall(silentMs) });
+    if (silentMs >= OUTAGE_MS) publish({ ...status, stall: serverStall(error, silentMs) });
   };
   for await (const reply of me.ctx.gateway.watch(call, signal, { onRetry })) {
     failingSinceMs = undefined;
@@ -59,7 +60,8 @@ async function stream(me: Identity, id: string, publish: (status: HandoffStatus)
   }
 }
 
-function serverStall(silentMs: number): Stall {
-  const advice = 'The service cannot be reached. The transfer continues when it is back; do not link again.';
+function serverStall({ reason, message }: KindredError, silentMs: number): Stall {
+  const problem = reason === 'UNREACHABLE' ? 'cannot be reached' : `is unavailable (${message})`;
+  const advice = `The service ${problem}. The transfer continues when it is back; do not link again.`;
   return { owner: 'server', nextStep: 'wait-for-server', advice, silentMs };
 }

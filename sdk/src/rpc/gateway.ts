@@ -2,13 +2,16 @@ import type { DescMessage, DescMethod, DescMethodStreaming, DescMethodUnary } fr
 import type { MessageInitShape, MessageShape } from '@bufbuild/protobuf';
 import { Scope, sleep } from '../concurrency/abort.js';
 import { Observable } from '../concurrency/observable.js';
-import { hasReason, KindredError, toFailure } from '../errors.js';
+import { explainTimeout, hasReason, KindredError, type Retrying, toFailure } from '../errors.js';
 import { ATTEMPT_TIMEOUT_MS, REPAIRS_MAX, RESTART_GRACE_MS, STREAM_IDLE_MS } from '../limits.js';
-import type { Busy, Fetch } from '../types.js';
+import type { Fetch } from '../types.js';
 import { Backoff } from './backoff.js';
 import { Transport } from './grpc-web.js';
 import { Polling, type StreamTimes } from './polling.js';
-import { isBusy, type TombstoneType, unreachable } from './status.js';
+import { type TombstoneType, unreachable } from './status.js';
+
+/** The caller need not know whether an unanswered attempt of these took effect. */
+const SAFE_METHODS = ['GetCluster', 'ListSessions', 'OpenTicket', 'RenewToken'];
 
 /** One logical call, which may take several attempts. */
 export interface Call<M extends DescMethod> {
@@ -30,11 +33,11 @@ export interface CallObserver {
 /** Sends calls over gRPC-Web and retries them until their signal aborts. */
 export class Gateway {
   readonly url: string;
-  /** The latest refusal by admission control among this client's unary calls in progress. */
-  readonly busy = new Observable<Busy | undefined>(undefined);
+  /** What this client's unary calls in progress are retrying, latest last. */
+  readonly retrying = new Observable<Retrying[]>([]);
   /** From the latest response. Each has one, so a device's first DPoP proof need not be refused to get it. */
   dpopNonce?: string;
-  readonly #busyCalls = new Map<object, Busy>();
+  readonly #retryingCalls = new Map<object, Retrying>();
   readonly #transport: Transport;
   readonly #polling = new Polling(() => this.canStream);
 
@@ -59,7 +62,7 @@ export class Gateway {
     observer?: CallObserver,
   ): Promise<MessageShape<O>> {
     const onRetry = (error: KindredError, retryAt: number) => {
-      this.#setBusy(call, isBusy(error) ? { ...toFailure(error), retryAt } : undefined);
+      this.#setRetrying(call, { ...toFailure(error), retryAt });
       observer?.onRetry?.(error, retryAt);
     };
     const retries = new Retries(this.url, call, signal, { onRetry });
@@ -67,7 +70,7 @@ export class Gateway {
       for (;;) {
         const attempt = new Scope([signal], ATTEMPT_TIMEOUT_MS);
         try {
-          const { message, headers } = await call.prepare(attempt.signal);
+          const { message, headers } = await this.#prepare(call, attempt.signal);
           const reply = await this.#transport.unary(call.method, message, headers, attempt.signal);
           call.onHeaders?.(reply.headers);
           return reply.message;
@@ -78,7 +81,7 @@ export class Gateway {
         }
       }
     } finally {
-      this.#setBusy(call, undefined);
+      this.#setRetrying(call, undefined);
     }
   }
 
@@ -99,10 +102,19 @@ export class Gateway {
     }
   }
 
-  #setBusy(call: object, busy: Busy | undefined): void {
-    if (!this.#busyCalls.delete(call) && !busy) return;
-    if (busy) this.#busyCalls.set(call, busy);
-    this.busy.set([...this.#busyCalls.values()].at(-1));
+  /** An attempt may run out of time behind another call, such as a token's renewal, that is being refused. */
+  async #prepare<M extends DescMethod>(call: Call<M>, signal: AbortSignal) {
+    try {
+      return await call.prepare(signal);
+    } catch (error) {
+      throw explainTimeout(error, this.retrying.value.at(-1));
+    }
+  }
+
+  #setRetrying(call: object, retrying: Retrying | undefined): void {
+    if (!this.#retryingCalls.delete(call) && !retrying) return;
+    if (retrying) this.#retryingCalls.set(call, retrying);
+    this.retrying.set([...this.#retryingCalls.values()]);
   }
 
   /** Yields a stream's messages, and reopens it when it ends, breaks or falls silent. Throws only a final refusal. */
@@ -122,7 +134,7 @@ export class Gateway {
       const resetIfStable = () =>
         performance.now() - (times.openedMs ?? Infinity) > ATTEMPT_TIMEOUT_MS && retries.reset();
       try {
-        const prepared = await call.prepare(attempt.signal);
+        const prepared = await this.#prepare(call, attempt.signal);
         const headers = new Headers(prepared.headers);
         // The calls of `prepare` may be the first to show that `fetch` cannot stream.
         streamMs = this.#polling.streamMs(call.method, isResumed);
@@ -178,7 +190,7 @@ class Retries {
 
   constructor(
     private readonly url: string,
-    private readonly call: Pick<Call<DescMethod>, 'repair'>,
+    private readonly call: Pick<Call<DescMethod>, 'method' | 'repair'>,
     private readonly signal: AbortSignal,
     private readonly observer: CallObserver,
   ) {}
@@ -218,8 +230,9 @@ class Retries {
   #abortReason(error: unknown): unknown {
     const last = this.#last ?? error;
     if (!hasReason(this.signal.reason, 'TIMED_OUT') || !(last instanceof KindredError)) return this.signal.reason;
-    if (!this.#mayHaveApplied || hasReason(last, 'UNREACHABLE', 'OUTCOME_UNKNOWN')) return last;
-    const advice = `the call may have taken effect, and a later attempt got ${last.reason}; try again`;
-    return new KindredError('OUTCOME_UNKNOWN', advice, { retryable: true, cause: last });
+    const isInDoubt = this.#mayHaveApplied && !SAFE_METHODS.includes(this.call.method.name);
+    if (!isInDoubt || hasReason(last, 'UNREACHABLE', 'OUTCOME_UNKNOWN')) return last;
+    const advice = `one attempt may have taken effect, and another was refused (${last.message})`;
+    return new KindredError('OUTCOME_UNKNOWN', advice, { ...last, cause: last });
   }
 }

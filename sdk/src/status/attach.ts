@@ -24,11 +24,10 @@ export function needsDiagnosis(error: unknown): error is KindredError {
 }
 
 /** Starts the diagnosis of a failed link, attaches it to the error, and returns that error at once. */
-export function withDiagnosis(ctx: Context, error: unknown, attempt: Attempt, underlying?: Symptom): unknown {
+export function withDiagnosis(ctx: Context, error: unknown, attempt: Attempt, symptom?: Symptom): unknown {
   if (!needsDiagnosis(error) || error.diagnosis) return error;
   error.attempt ??= attempt;
-  const symptom = underlying ?? (error.cause instanceof KindredError ? error.cause : error);
-  const diagnose = (signal: AbortSignal) => ctx.parts.diagnose(ctx, symptom, { ...error.attempt }, signal);
+  const diagnose = (signal: AbortSignal) => ctx.parts.diagnose(ctx, symptom ?? error, { ...error.attempt }, signal);
   error.diagnosis = ctx.run(undefined, diagnose).catch(noDiagnosis);
   return error;
 }

@@ -35,7 +35,7 @@ function currentSymptom(ctx: Context): Symptom | undefined {
   if (phase.kind === 'unlinked') return phase.failure;
   if (phase.kind === 'signed-out') return { reason: 'SIGNED_OUT', attempt: { stage: 'session' } };
   const live = ctx.live.value.phaseId === phaseId(record) ? ctx.live.value : undefined;
-  const symptom = live?.retrying ?? live?.failure ?? ctx.gateway.busy.value;
+  const symptom = live?.retrying ?? live?.failure ?? ctx.retrying;
   if (!symptom || phase.kind === 'recovering') return symptom;
   if (phase.kind === 'pairing') return { ...symptom, attempt: attemptOf(phase, live?.pairing) };
   return { ...symptom, attempt: { stage: 'session', region: phase.homeRegion } };
@@ -47,10 +47,12 @@ export async function diagnose(
   overrides: Attempt,
   signal: AbortSignal,
 ): Promise<Diagnosis> {
-  const symptom = failure ?? currentSymptom(ctx);
+  // An OUTCOME_UNKNOWN at a deadline has the last refusal as its cause.
+  const cause = (failure as Partial<KindredError> | undefined)?.cause;
+  const symptom = cause instanceof KindredError ? cause : (failure ?? currentSymptom(ctx));
   const known = diagnoseCredentials(symptom?.reason);
   if (known) return known;
-  const attempt = { ...symptom?.attempt, ...overrides };
+  const attempt = { ...(failure ?? symptom)?.attempt, ...overrides };
   // Apps call `link` at every start, so its failure does not show that the device has no session to keep.
   if (symptom?.reason === 'STORAGE_FAILED' && ctx.store.record.value.phase.kind === 'linked') attempt.stage = 'session';
   const report = toReport(ctx, symptom, attempt);
