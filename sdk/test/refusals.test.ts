@@ -1,10 +1,10 @@
 // The server's reason reaches the user, also at a deadline.
 import { expect, test } from 'vitest';
 import { Status } from '../src/gen/kindred/status/v1/status_pb.js';
-import { type KindredOptions, type Stall } from '../src/index.js';
+import { KindredError, type KindredOptions, type Stall } from '../src/index.js';
 import { cluster, newPhone, offer, open, pair, refusal } from './support/devices.js';
 import { refusalHeaders } from './support/refusals.js';
-import { Proxy } from './support/servers.js';
+import { Proxy, startServer, unusedUrl } from './support/servers.js';
 
 const ADVICE = "the server's disk is full";
 const DISK_FULL = { reason: 'DISK_FULL', advice: ADVICE, retryable: true };
@@ -14,6 +14,7 @@ const deadline = { timeoutMs: 4_000 };
 type Answer = () => Promise<Response>;
 
 const diskFull: Answer = async () => new Response('', { headers: refusalHeaders('DISK_FULL', ADVICE) });
+const badGateway: Answer = async () => new Response('', { status: 502 });
 
 /** Refuses the first attempt, and holds the next one beyond the deadline. */
 function refuseThenHold(): Answer {
@@ -78,4 +79,30 @@ test('the stall of a handoff names the refusal', async () => {
     laptop.handoff.receive({ receiveChunk() {}, onStall }).catch(reject);
   });
   expect(stall).toMatchObject({ owner: 'server', advice: expect.stringContaining(ADVICE) });
+});
+
+test.each([
+  ['DISK_FULL', {}, 'SERVER', ['KEEP_SESSION', 'WAIT']],
+  ['RATE_LIMITED', { scope: 'address' }, 'UNKNOWN', ['KEEP_SESSION', 'WAIT']],
+  ['PROOF_INVALID', { credential: 'owner_token' }, 'UNKNOWN', ['KEEP_SESSION']],
+  ['CODE_MISMATCH', {}, 'LOCAL_STATE', ['KEEP_SESSION']],
+  ['TICKET_EXPIRED', {}, 'LOCAL_STATE', ['KEEP_SESSION']],
+] as const)('without a diagnosis from the cluster, %s explains itself', async (reason, metadata, cause, advice) => {
+  const laptop = await open('laptop', { url: await unusedUrl() });
+  const diagnosis = await laptop.diagnose(new KindredError(reason, 'its own words', { metadata }));
+  expect(diagnosis).toMatchObject({ cause, advice, steps: [], message: expect.stringContaining('its own words') });
+});
+
+test('a gateway that refuses to diagnose has answered, so the network is not in doubt', async () => {
+  const url = await startServer('gateway', '--open-registration', '--allow-method', 'Pairing');
+  const laptop = await open('laptop', { url });
+  expect(await laptop.diagnose({ reason: 'TIMED_OUT' })).toMatchObject({ source: 'local', steps: ['REFRESH'] });
+});
+
+test("a proxy's failure is not reported as one of the network", async () => {
+  const proxy = await Proxy.start();
+  const laptop = await open('laptop', answering({ OpenTicket: badGateway }, proxy.url));
+  const error = await refusal(laptop.link(deadline));
+  await error.diagnosis;
+  expect([error.advice, reported(proxy)]).toEqual([expect.stringContaining('HTTP 502'), ['OUTCOME_UNKNOWN']]);
 });

@@ -26,6 +26,10 @@ const TRANSIENT: ErrorReason[] = [
   'NONCE_STALE',
 ];
 
+export function isTransient(reason: ErrorReason): boolean {
+  return TRANSIENT.includes(reason);
+}
+
 /** Whether admission control refused the call. */
 export function isBusy({ reason }: { reason: ErrorReason }): boolean {
   return reason === 'RATE_LIMITED' || reason === 'OVERLOADED';
@@ -105,14 +109,15 @@ export function fromStatus(fields: StatusFields, url: string, tombstone?: Tombst
   const info = find(ErrorInfoSchema).find(({ domain }) => domain === 'kindred');
   if (!info) {
     const detail = decodePercent(fields.get('grpc-message') ?? '') || `gRPC status ${fields.get('grpc-status')}`;
-    return unreachable(url, detail);
+    const advice = `a proxy or the gateway at ${url} failed the call (${detail}); try again later`;
+    return new KindredError('UNREACHABLE', advice, { retryable: true });
   }
   const reason = info.reason as ErrorReason;
   const [retry] = find(RetryInfoSchema);
   const delay = retry?.retryDelay;
   return new KindredError(reason, message, {
     metadata: { ...info.metadata },
-    retryable: retry !== undefined || TRANSIENT.includes(reason),
+    retryable: retry !== undefined || isTransient(reason),
     retryAfterMs: delay && Number(delay.seconds) * 1000 + Math.round(delay.nanos / 1e6),
     tombstone: tombstone && find(tombstone)[0],
   });

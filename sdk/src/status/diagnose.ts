@@ -9,7 +9,7 @@ import * as pb from '../gen/link/kindred/status/v1/status_pb.js';
 import { LABEL_BYTES_MAX } from '../limits.js';
 import { phaseId } from '../storage/record.js';
 import { diagnoseCredentials, diagnoseLocally } from './local.js';
-import { getSummary, toIncident } from './summary.js';
+import { getSummary, isProxyFailure, toIncident } from './summary.js';
 import type { Advice, Attempt, Cause, Diagnosis, SafeStep, ServiceStatus, Stage, Symptom } from './types.js';
 
 const STAGES: Record<Stage, pb.Stage> = {
@@ -27,6 +27,11 @@ const ERRORS: Partial<Record<ErrorReason, string>> = {
   TIMED_OUT: 'TIMEOUT',
   STORAGE_FAILED: 'STORAGE',
 };
+
+function errorName(symptom: Symptom): string {
+  // The cluster would answer NETWORK with the advice to use another one.
+  return isProxyFailure(symptom) ? 'OUTCOME_UNKNOWN' : (ERRORS[symptom.reason] ?? symptom.reason);
+}
 
 /** What keeps this device from linking or from using its session now, if anything does. */
 function currentSymptom(ctx: Context): Symptom | undefined {
@@ -68,7 +73,7 @@ export async function diagnose(
     return { ...toDiagnosis(reply), clockAheadMs: summary?.clockAheadMs };
   } catch (error) {
     if (!(error instanceof KindredError) || error.reason === 'CLOSED') throw error;
-    const local = await diagnoseLocally(ctx, error, signal);
+    const local = await diagnoseLocally(ctx, symptom, error, signal);
     return { ...local, incidents: summary?.incidents ?? [], clockAheadMs: summary?.clockAheadMs };
   }
 }
@@ -79,7 +84,7 @@ function toReport(ctx: Context, symptom: Symptom | undefined, attempt: Attempt) 
   const { stage, region = '', homeRegion = ownHome ?? '', approverPlatform = '', approverAppVersion = '' } = attempt;
   const parties = { region, homeRegion, approverPlatform, approverAppVersion };
   if (stage !== undefined && !Object.hasOwn(STAGES, stage)) throw invalid('stage', Object.keys(STAGES).join(', '));
-  const error = symptom ? (ERRORS[symptom.reason] ?? symptom.reason) : '';
+  const error = symptom ? errorName(symptom) : '';
   for (const [field, text] of Object.entries({ ...parties, reason: error })) {
     if (typeof text === 'string' && utf8(text).length <= LABEL_BYTES_MAX) continue;
     throw invalid(field, `text of at most ${LABEL_BYTES_MAX} bytes`);

@@ -3,13 +3,26 @@ import { abortable, Scope } from '../concurrency/abort.js';
 import type { Context } from '../context.js';
 import { type ErrorReason, isNamed, type KindredError } from '../errors.js';
 import { defaultPlatform } from '../platform.js';
-import { isBusy, isOffline } from '../rpc/status.js';
+import { isOffline, isTransient } from '../rpc/status.js';
 import { localDiagnosis, noDiagnosis } from './attach.js';
-import { NO_CLUSTER, NO_GATEWAY } from './summary.js';
-import type { Diagnosis, SafeStep } from './types.js';
+import { isProxyFailure, NO_GATEWAY, NO_UPSTREAM } from './summary.js';
+import type { Diagnosis, SafeStep, Symptom } from './types.js';
 
 const CORS_CHECK_MS = 3_000;
 const PAGE_REFUSED = 'This device reaches the service’s address, but the service does not accept calls from this page.';
+
+const SILENCE: ErrorReason[] = ['UNREACHABLE', 'TIMED_OUT'];
+/** A code that was mistyped, or used too late or twice. */
+const SLIPS: ErrorReason[] = [
+  'CODE_MISMATCH',
+  'TICKET_ALREADY_USED',
+  'TICKET_CANCELLED',
+  'TICKET_EXPIRED',
+  'TICKET_LOCKED',
+  'TICKET_NOT_FOUND',
+];
+/** These limits are no evidence against either side: a gateway that does not trust its proxy sees one address. */
+const CALLER_SCOPES = ['account', 'address', 'device'];
 
 /** For the failures whose cause only the device knows. The cluster's figures would advise it to wait. */
 export function diagnoseCredentials(reason: ErrorReason | undefined): Diagnosis | undefined {
@@ -22,21 +35,33 @@ export function diagnoseCredentials(reason: ErrorReason | undefined): Diagnosis 
   return { ...localDiagnosis('UNKNOWN', message, []), advice: ['KEEP_SESSION'] };
 }
 
-export async function diagnoseLocally(ctx: Context, error: KindredError, signal: AbortSignal): Promise<Diagnosis> {
+/** `error` is the failure of the diagnosis itself. It counts only if the symptom is mere silence. */
+export async function diagnoseLocally(
+  ctx: Context,
+  symptom: Symptom | undefined,
+  error: KindredError,
+  signal: AbortSignal,
+): Promise<Diagnosis> {
+  if (symptom && !SILENCE.includes(symptom.reason)) return diagnoseRefusal(symptom);
+  if (error.retryable && !SILENCE.includes(error.reason)) return diagnoseRefusal(error);
+  if (error.reason !== 'UNREACHABLE') return localDiagnosis('UNKNOWN', 'The service gave no diagnosis.', ['REFRESH']);
   const server = (message: string) => localDiagnosis('SERVER', message, []);
-  const unknown = (message: string, steps = safeSteps(ctx)) => localDiagnosis('UNKNOWN', message, steps);
-  const httpStatus = Number(error.metadata.http_status);
-  if ([500, 502, 503, 504].includes(httpStatus)) return server('A proxy cannot reach the service.');
+  const unknown = (message: string) => localDiagnosis('UNKNOWN', message, safeSteps(ctx));
+  const httpStatus = error.metadata.http_status;
+  if (isProxyFailure(error)) return server(NO_UPSTREAM);
   if (httpStatus) return unknown(`Something other than the service answered, with HTTP ${httpStatus}.`);
-  if (error.reason === 'SHARD_UNAVAILABLE') return server(NO_CLUSTER);
-  if (isBusy(error)) {
-    if (error.scope !== 'address') return server('The service is too busy to answer.');
-    // A gateway that does not trust its proxy sees all users at one address.
-    return unknown('The service limits the requests from this address, which others may share.', ['OTHER_NETWORK']);
-  }
-  if (error.reason !== 'UNREACHABLE') return unknown('The service gave no diagnosis.');
   if (isOffline()) return noDiagnosis();
   return (await isCorsRefusal(ctx, error, signal)) ? server(PAGE_REFUSED) : unknown(NO_GATEWAY);
+}
+
+/** A refusal names its own cause, which no other network, browser or clock would change. */
+function diagnoseRefusal({ reason, advice, metadata }: Symptom): Diagnosis {
+  const message = advice ? `${reason}: ${advice}` : reason;
+  const diagnosis = localDiagnosis('UNKNOWN', `The call failed (${message}).`, []);
+  if (!isTransient(reason)) {
+    return { ...diagnosis, cause: SLIPS.includes(reason) ? 'LOCAL_STATE' : 'UNKNOWN', advice: ['KEEP_SESSION'] };
+  }
+  return CALLER_SCOPES.includes(metadata?.scope ?? '') ? diagnosis : { ...diagnosis, cause: 'SERVER' };
 }
 
 function safeSteps({ options }: Context): SafeStep[] {

@@ -2,7 +2,7 @@
 import type { Context } from '../context.js';
 import { hasReason, KindredError } from '../errors.js';
 import { Condition, type IncidentNotice, Status } from '../gen/link/kindred/status/v1/status_pb.js';
-import type { Incident, ServiceStatus, SignOutWarning } from './types.js';
+import type { Incident, ServiceStatus, SignOutWarning, Symptom } from './types.js';
 
 const CONDITIONS: Partial<Record<number, ServiceStatus['linking']>> = {
   [Condition.OPERATIONAL]: 'operational',
@@ -11,7 +11,13 @@ const CONDITIONS: Partial<Record<number, ServiceStatus['linking']>> = {
 };
 
 export const NO_GATEWAY = 'This device gets no answer from the service. The cause may be its network or the service.';
-export const NO_CLUSTER = 'The gateway answers, but it cannot reach the service behind it.';
+export const NO_UPSTREAM = 'A proxy cannot reach the service.';
+const NO_CLUSTER = 'The gateway answers, but it cannot reach the service behind it.';
+
+/** Whether a proxy has answered, so that the device's network works. */
+export function isProxyFailure({ metadata }: Symptom): boolean {
+  return ['500', '502', '503', '504'].includes(metadata?.http_status ?? '');
+}
 
 export function toIncident({ id, region, message }: IncidentNotice): Incident {
   return { id: String(id), region: region || undefined, message };

@@ -101,6 +101,8 @@ export interface Attempt {
 export interface Symptom {
   /** The error's code. Use TIMED_OUT for a step that hangs without an error. */
   reason: ErrorReason;
+  /** The error's own {@link KindredError.advice}, which a local diagnosis repeats. It is not reported. */
+  advice?: string;
   /** The error's own {@link KindredError.metadata}, if there was an error. */
   metadata?: Record<string, string>;
   /** Selects the groups of attempts with which this one is compared. */
@@ -152,8 +154,8 @@ export interface Diagnosis {
   /** Some nodes did not report. */
   partial: boolean;
   /**
-   * `local` if the cluster gave no diagnosis. The cause is then SERVER if the gateway answers but refuses this page, is
-   * overloaded or has no cluster, LOCAL_NETWORK if the browser is offline, and otherwise UNKNOWN.
+   * `local` if the cluster gave no diagnosis. The cause is then SERVER if the service is unavailable or refuses this
+   * page, LOCAL_STATE for a wrong or expired code, LOCAL_NETWORK if the browser is offline, and otherwise UNKNOWN.
    */
   source: 'server' | 'local';
   /** As in {@link ServiceStatus.clockAheadMs}. */

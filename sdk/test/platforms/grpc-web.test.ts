@@ -75,7 +75,7 @@ test("a refusal keeps its details, and a proxy's status its message", async () =
   ]);
   const expected = { reason: 'OVERLOADED', advice: 'wait…', scope: 'node', retryAfterMs: 2_005 };
   expect(await read(concat([message(1n), trailers(refusal)]))).toMatchObject([1n, expected]);
-  const advice = expect.stringContaining('(no healthy upstream)');
+  const advice = expect.stringContaining('(no healthy upstream); try again later');
   const fromProxy = trailers(new ConnectError('no healthy upstream', Code.Unavailable));
   expect(await read(fromProxy)).toMatchObject([{ reason: 'UNREACHABLE', advice }]);
 });
