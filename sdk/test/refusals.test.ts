@@ -106,3 +106,10 @@ test("a proxy's failure is not reported as one of the network", async () => {
   await error.diagnosis;
   expect([error.advice, reported(proxy)]).toEqual([expect.stringContaining('HTTP 502'), ['OUTCOME_UNKNOWN']]);
 });
+
+test('without a status from the cluster, the warning before a sign-out says only what the device saw', async () => {
+  const warning = async (options: Partial<KindredOptions>) =>
+    (await (await open('phone', options)).signOutWarning())?.message;
+  expect(await warning({ url: await unusedUrl() })).toMatch(/^This device gets no answer/);
+  expect(await warning(answering({ GetSummary: badGateway }))).toMatch(/^A proxy cannot reach the service/);
+});

@@ -54,7 +54,8 @@ export async function status(ctx: Context, signal: AbortSignal): Promise<Service
     return await getSummary(ctx, signal);
   } catch (error) {
     if (!(error instanceof KindredError) || !hasReason(error, 'UNREACHABLE', 'SHARD_UNAVAILABLE')) throw error;
-    const message = error.reason === 'UNREACHABLE' ? NO_GATEWAY : NO_CLUSTER;
+    const noGateway = isProxyFailure(error) ? NO_UPSTREAM : NO_GATEWAY;
+    const message = error.reason === 'UNREACHABLE' ? noGateway : NO_CLUSTER;
     return { condition: 'unreachable', message, incidents: [], partial: true };
   }
 }
@@ -62,6 +63,7 @@ export async function status(ctx: Context, signal: AbortSignal): Promise<Service
 /** A session that has ended comes back only through a new link, so any trouble with linking is a reason to wait. */
 export function signOutWarning(status: ServiceStatus): SignOutWarning | undefined {
   if (['operational', 'unknown'].includes(status.condition) && status.incidents.length === 0) return undefined;
-  const message = 'The service has problems. If you sign out now, you may not be able to link this device again soon.';
+  const problem = status.condition === 'unreachable' ? status.message : 'The service has problems.';
+  const message = `${problem} If you sign out now, you may not be able to link this device again soon.`;
   return { message, status };
 }
