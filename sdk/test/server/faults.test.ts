@@ -206,6 +206,19 @@ test('a change that gives up says what to do, and whether it may have taken effe
   });
 });
 
+test('a refusal is not hidden by a later attempt that gets no answer', async () => {
+  const full = refusal(503, 'DISK_FULL');
+  const writer = create({ backendUrl: (await scripted(full)).url, backendKey }).kindred;
+  await expect(writer.lock(change, { timeoutMs: 2_000 })).rejects.toMatchObject({
+    reason: 'OUTCOME_UNKNOWN',
+    cause: { reason: 'DISK_FULL' },
+  });
+  for (const other of [await unusedUrl(), (await scripted()).url]) {
+    const reader = create({ backendUrl: [(await scripted(full)).url, other], backendKey }).kindred;
+    await expect(reader.listSessions('ann', { timeoutMs: 2_000 })).rejects.toMatchObject({ reason: 'DISK_FULL' });
+  }
+});
+
 test('a cancelled change is not sent again, and one in the queue is not sent at all', async () => {
   const node = await scripted(refusal(503, 'OVERLOADED'));
   const { kindred } = create({ backendUrl: node.url, backendKey });

@@ -82,9 +82,11 @@ class Failures {
   }
 
   toError(name: string, otherwise: KindredError): KindredError {
-    const cause = this.isAwaitingReply ? otherwise : (this.#last ?? otherwise);
+    const cause = this.#last ?? otherwise;
+    // TIMED_OUT already says that the change may have taken effect.
+    const isInDoubt = this.#mayHaveEffect || (this.isAwaitingReply && cause.reason !== 'TIMED_OUT');
     const advice = `${name} is not confirmed, so repeat the call later; its last failure: ${cause.advice}`;
     const details = { retryable: true, retryAfterMs: cause.retryAfterMs, cause };
-    return new KindredError(this.#mayHaveEffect ? 'OUTCOME_UNKNOWN' : cause.reason, advice, details);
+    return new KindredError(isInDoubt ? 'OUTCOME_UNKNOWN' : cause.reason, advice, details);
   }
 }

@@ -4,7 +4,7 @@ import http, { type IncomingMessage } from 'node:http';
 import https from 'node:https';
 import type { TLSSocket } from 'node:tls';
 import { onAbort, Scope } from '../../concurrency/abort.js';
-import { type ErrorReason, invalid, KindredError, messageOf } from '../../errors.js';
+import { type ErrorReason, hasReason, invalid, KindredError, messageOf } from '../../errors.js';
 import { ATTEMPT_TIMEOUT_MS } from '../../limits.js';
 import { readBody } from '../body.js';
 import { isUnsigned, type JsonObject, parseObject } from '../json.js';
@@ -52,6 +52,8 @@ export class Transport {
   /** Tries each URL at most once. A change that was sent stops there, so that its caller learns of the doubt. */
   async call(name: string, body: object, isRead: boolean, signal: AbortSignal): Promise<JsonObject> {
     const first = this.#preferred;
+    // A node that is up knows more about an outage than the connection to one that is down.
+    let refused: KindredError | undefined;
     for (let tried = 1; ; tried++) {
       const url = this.url(first + tried - 1);
       try {
@@ -62,8 +64,10 @@ export class Transport {
         const error = cause instanceof KindredError ? cause : lost(url, cause, isRead);
         const isNodeAtFault = error instanceof NotSent || (error.retryable && error.reason !== 'RATE_LIMITED');
         if (isNodeAtFault) this.#preferred = (first + tried) % this.urls.length;
-        signal.throwIfAborted();
-        if (!(isRead ? isNodeAtFault : error instanceof NotSent) || tried === this.urls.length) throw error;
+        if (signal.aborted) throw (hasReason(signal.reason, 'TIMED_OUT') && refused) || signal.reason;
+        if (!(isRead ? isNodeAtFault : error instanceof NotSent)) throw error;
+        if (error.reason !== 'UNREACHABLE') refused = error;
+        if (tried === this.urls.length) throw refused ?? error;
       }
     }
   }
