@@ -380,6 +380,20 @@ test('the last QR code counts down to its expiry, and one that is overdue in an 
   await ui.shows(page, 'This code changes in 0:00');
 });
 
+test('a code that expires unscanned gets a diagnosis only if something else is wrong', async ({ newProfile }) => {
+  const { page } = await openPage(newProfile, '<kindred-link></kindred-link>');
+  const diagnoses = async (cause: string) => {
+    await page.evaluate(`isDiagnosed = false; document.querySelector('kindred-link').client = {
+      state: { status: 'unlinked', failure: { reason: 'TICKET_EXPIRED', metadata: {}, attempt: { stage: 'scan' } } },
+      on: () => () => {}, link: async () => {},
+      diagnose: async () => (isDiagnosed = true, { cause: '${cause}', message: '', advice: [], evidence: [] }) }`);
+    await eventually(async () => expect(await page.evaluate('isDiagnosed')).toBe(true));
+    await ui.shows(page, 'The code has expired');
+    return page.locator('[part=diagnosis]').count();
+  };
+  expect([await diagnoses('SERVER'), await diagnoses('LOCAL_STATE')]).toEqual([1, 0]);
+});
+
 test('a refused origin is told from a gateway that does not answer, and neither blames the user', async ({
   browser,
 }) => {

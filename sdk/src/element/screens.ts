@@ -30,10 +30,11 @@ interface Screen {
 export function linkView(flow: Flow, t: Translator): Child[] {
   const { icon, title, text, code, body = [], actions = [] } = screen(flow, t);
   const { diagnosis, failure } = flow;
-  // Most codes expire because nobody scanned them, so only a cause that was found is worth showing.
+  // Most codes expire because nobody scanned them, so only another cause is worth showing.
   const isUnscanned =
     failure?.reason === 'TICKET_EXPIRED' && !['approve', 'link'].includes(failure.attempt?.stage ?? '');
-  const isNoise = isUnscanned && (diagnosis === 'pending' || diagnosis?.cause === 'UNKNOWN');
+  const isNoise =
+    isUnscanned && (diagnosis === 'pending' || ['UNKNOWN', 'LOCAL_STATE'].includes(diagnosis?.cause ?? ''));
   return [
     outageView(flow.status, t),
     notice(failure || flow.isInLine ? undefined : flow.state, diagnosis, t),
