@@ -1,5 +1,6 @@
 import type { BrowserContext, Page, Request } from 'playwright-core';
 import { describe, expect } from 'vitest';
+import { refusalHeaders } from '../../sdk/test/support/refusals';
 import { capture, IS_FIREFOX, type NewProfile } from './support/browser';
 import { ctl } from './support/cluster';
 import { eventually } from './support/eventually';
@@ -329,3 +330,14 @@ async function unlink(phone: Page, name: string): Promise<void> {
   await capture(phone, 'phone-unlink');
   await ui.confirm(phone, 'Unlink');
 }
+
+test('a recovery that is refused for now is not described as unanswered', async ({ newProfile }) => {
+  const { account } = await ui.register(await newProfile());
+  const newPhone = await ui.openTab(await newProfile(), '/phone');
+  const headers = refusalHeaders('DISK_FULL', "the server's disk is full");
+  await newPhone.route('**/CompleteRecovery', (route) => route.fulfill({ headers }));
+  await ui.button(newPhone, 'Lost your phone? Recover an account').click();
+  await newPhone.getByLabel('Account name').fill(account);
+  await ui.button(newPhone, 'Start recovery').click();
+  await ui.shows(newPhone, 'Reconnecting… There is no need to reload.');
+});

@@ -33,7 +33,7 @@ export function Notices({ role, kindred, state }: PageProps & { role: Role }) {
             <span class="spinner" />
             <p>
               <strong>Reconnecting…</strong>{' '}
-              {isLinked ? 'You are still signed in. There is no need to link again.' : 'Kindred is not answering.'}{' '}
+              {isLinked ? 'You are still signed in. There is no need to link again.' : 'There is no need to reload.'}{' '}
               {state.failure && sentence(state.failure.advice)}
             </p>
           </div>
