@@ -2,7 +2,9 @@ package io.kindred.android.session
 
 import com.google.protobuf.ByteString
 import io.kindred.android.HandoffStatus
+import io.kindred.android.KindredException
 import io.kindred.android.Purpose
+import io.kindred.android.Reason
 import io.kindred.android.device.SignedRequest
 import io.kindred.android.encoding.Arguments
 import io.kindred.android.encoding.hex
@@ -32,12 +34,11 @@ private const val REPORT_GAP_MS = 100L
 /** A stream that is back within this time, as after a leader change, is not reported as a stall. */
 private val OUTAGE = 2.seconds
 
-private val SERVER_STALL =
-    Stall
-        .newBuilder()
-        .setOwner(Party.SERVER)
-        .setAdvice("The service cannot be reached. The transfer continues when it is back; do not link again.")
-        .build()
+internal fun serverStall(cause: KindredException): Stall {
+    val problem = if (cause.reason == Reason.UNREACHABLE) "cannot be reached" else "is unavailable (${cause.message})"
+    val advice = "The service $problem. The transfer continues when it is back; do not link again."
+    return Stall.newBuilder().setOwner(Party.SERVER).setAdvice(advice).build()
+}
 
 /** What both sides of a handoff do: follow its status, and report how many chunks they have moved. */
 internal class HandoffProgress(private val me: Identity, private val companion: ByteString, initial: Report) {
@@ -59,7 +60,7 @@ internal class HandoffProgress(private val me: Identity, private val companion: 
                 // An unreachable server cannot report its own stall.
                 val since = failingSince ?: TimeSource.Monotonic.markNow().also { failingSince = it }
                 if (since.elapsedNow() >= OUTAGE) {
-                    known.update { merge(it, Report.newBuilder().setStall(SERVER_STALL).build()) }
+                    known.update { merge(it, Report.newBuilder().setStall(serverStall(item.cause)).build()) }
                 }
             }
         }

@@ -2,6 +2,7 @@ package io.kindred.android.transport
 
 import io.kindred.android.KindredException
 import io.kindred.android.Limits
+import io.kindred.android.Reason
 import kotlinx.coroutines.delay
 import kotlinx.coroutines.flow.Flow
 import kotlinx.coroutines.flow.catch
@@ -13,6 +14,7 @@ import kotlinx.coroutines.withTimeoutOrNull
 import okhttp3.HttpUrl
 import okhttp3.OkHttpClient
 import java.io.InterruptedIOException
+import kotlin.time.ComparableTimeMark
 import kotlin.time.Duration.Companion.minutes
 import kotlin.time.Duration.Companion.seconds
 import kotlin.time.TimeSource
@@ -38,6 +40,9 @@ internal class Gateway(base: HttpUrl, http: OkHttpClient) {
 
     private val grpc = GrpcWeb(url, http) { dpopNonces.keep(base.origin, it) }
 
+    /** The latest failure that any unary call has waited out, and its time. */
+    @Volatile private var lastFailure: Pair<KindredException.Unavailable, ComparableTimeMark>? = null
+
     /** Makes a single attempt. */
     suspend fun <Reply : Any> once(call: Call<Reply>, operation: Operation): Reply {
         val attempt = call.prepare(operation)
@@ -55,9 +60,20 @@ internal class Gateway(base: HttpUrl, http: OkHttpClient) {
             try {
                 return once(call, operation)
             } catch (error: KindredException) {
-                retries.triage(error, operation)?.let { retries.waitOut(it, operation) }
+                retries.triage(error, operation)?.let { retries.waitOut(causeOf(it, operation), operation) }
             }
         }
+    }
+
+    /**
+     * An attempt that the deadline has cut off is no sign of silence, so the failure before it stands. That may be
+     * another call's, such as a token's renewal that this one has waited for.
+     */
+    private fun causeOf(error: KindredException.Unavailable, operation: Operation): KindredException.Unavailable {
+        val isCutOff = error.reason == Reason.UNREACHABLE && operation.remaining < Limits.BACKOFF_MIN
+        if (isCutOff) return lastFailure?.takeIf { (_, at) -> at >= operation.start }?.first ?: error
+        lastFailure = error to TimeSource.Monotonic.markNow()
+        return error
     }
 
     /** Reopens a stream whenever it ends, breaks or falls silent. The flow ends only by throwing a final failure. */

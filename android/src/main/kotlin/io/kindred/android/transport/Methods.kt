@@ -64,4 +64,7 @@ internal object Methods {
     val WATCH_HANDOFF = Method("kindred.handoff.v1.Handoff/WatchHandoff", WatchHandoffReply.parser())
     val GET_SUMMARY = Method("kindred.status.v1.Status/GetSummary", GetSummaryReply.parser())
     val DIAGNOSE = Method("kindred.status.v1.Status/Diagnose", DiagnoseReply.parser())
+
+    /** The caller need not know whether an unanswered attempt of these took effect. */
+    val SAFE = setOf<Method<*>>(GET_CLUSTER, LIST_SESSIONS, OPEN_TICKET, RENEW_TOKEN)
 }

@@ -1,11 +1,14 @@
 package io.kindred.android.transport
 
 import io.kindred.android.Purpose
+import kotlin.time.ComparableTimeMark
 import kotlin.time.Duration
 import kotlin.time.TimeSource
 
 /** One public call, with its deadline and what its signatures are for. One coroutine uses it at a time. */
 internal class Operation(val purpose: Purpose, timeout: Duration, private val parent: Operation? = null) {
+    /** When the public call began. */
+    val start: ComparableTimeMark = parent?.start ?: TimeSource.Monotonic.markNow()
     private var deadline = TimeSource.Monotonic.markNow() + timeout
 
     /** Whether the prompt has allowed a signature of this call. */
@@ -19,14 +22,14 @@ internal class Operation(val purpose: Purpose, timeout: Duration, private val pa
 
     /** Runs a prompt, whose time does not count against the deadline. */
     suspend fun prompt(ask: suspend () -> Boolean): Boolean {
-        val start = TimeSource.Monotonic.markNow()
+        val asked = TimeSource.Monotonic.markNow()
         var isAllowed = false
         try {
             isAllowed = ask()
             return isAllowed
         } finally {
             for (operation in generateSequence(this) { it.parent }) {
-                operation.deadline += start.elapsedNow()
+                operation.deadline += asked.elapsedNow()
                 operation.isConfirmed = operation.isConfirmed || isAllowed
             }
         }

@@ -41,7 +41,7 @@ internal class Retries(private val call: Call<*>) {
 
     /** Waits for the next attempt, or throws if the deadline leaves no time for one. */
     suspend fun waitOut(error: KindredException.Unavailable, operation: Operation) {
-        // An attempt that the deadline cuts off would report a busy service as unreachable.
+        // An attempt that the deadline cuts off would leave the outcome in doubt.
         val lastAttempt = if (error.metadata["waiting"] == "true") Limits.ATTEMPT_IN_LINE else Limits.BACKOFF_MIN * 2
         val available = operation.remaining - lastAttempt
         if (available <= error.retryAfter) throw atDeadline(error)
@@ -50,8 +50,8 @@ internal class Retries(private val call: Call<*>) {
 
     /** The last failure must not claim that nothing happened if an earlier attempt may have taken effect. */
     private fun atDeadline(last: KindredException.Unavailable): KindredException {
-        if (!mayHaveApplied || last.isDoubt) return last
-        val advice = "the call may have taken effect, and a later attempt got ${last.reason}; try again"
+        if (!mayHaveApplied || call.method in Methods.SAFE || last.isDoubt) return last
+        val advice = "one attempt may have taken effect, and another was refused (${last.message})"
         return KindredException.Unavailable(Reason.OUTCOME_UNKNOWN, advice, last.metadata, last.retryAfter, last)
     }
 
