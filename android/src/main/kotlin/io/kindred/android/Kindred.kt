@@ -439,7 +439,7 @@ public class Kindred(
         stage: Diagnosis.Stage? = null,
         isOffline: Boolean = false,
     ): Diagnosis = diagnoseCredentials(failure?.reason)
-        ?: gateway.diagnose(client.report(failure, stage), isOffline, client.operation(Purpose.READ_ACCOUNT))
+        ?: gateway.diagnose(failure, client.report(failure, stage), isOffline, client.operation(Purpose.READ_ACCOUNT))
 }
 
 private fun parseUrl(url: String, field: String): HttpUrl =

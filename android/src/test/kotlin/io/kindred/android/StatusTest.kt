@@ -3,6 +3,7 @@ package io.kindred.android
 import io.kindred.android.Diagnosis.Advice
 import io.kindred.android.Diagnosis.Cause
 import io.kindred.android.Diagnosis.SafeStep
+import io.kindred.android.status.errorName
 import io.kindred.android.status.localDiagnosis
 import io.kindred.android.status.systemLabels
 import io.kindred.android.status.toDiagnosis
@@ -13,6 +14,7 @@ import io.kindred.android.support.failure
 import io.kindred.android.support.openTicketFrom
 import io.kindred.android.support.test
 import io.kindred.android.transport.fromIntermediary
+import io.kindred.android.transport.fromStatus
 import io.kindred.android.transport.unreachable
 import io.kindred.status.v1.DiagnoseReply
 import io.kindred.status.v1.DiagnoseRequest
@@ -59,11 +61,12 @@ class StatusTest {
     @Test
     fun `the fallback blames the network only on evidence`() {
         fun check(cause: Cause, error: KindredException, isOffline: Boolean = false) {
-            val diagnosis = localDiagnosis(error, isOffline, null)
+            val diagnosis = localDiagnosis(null, error, isOffline, null)
             assertEquals(cause, diagnosis.cause)
             assertEquals(Advice.KEEP_SESSION, diagnosis.advice.first())
             assertEquals(cause == Cause.LOCAL_NETWORK, Advice.SWITCH_NETWORK in diagnosis.advice)
-            assertEquals(cause == Cause.SERVER, diagnosis.steps.isEmpty())
+            val isSilence = cause != Cause.SERVER && error.reason == Reason.UNREACHABLE
+            assertEquals(isSilence, SafeStep.OTHER_NETWORK in diagnosis.steps)
         }
         check(Cause.UNKNOWN, unreachable("", "", UnknownHostException()))
         check(Cause.LOCAL_NETWORK, unreachable("", ""), isOffline = true)
@@ -73,6 +76,31 @@ class StatusTest {
         check(Cause.SERVER, KindredException.Unavailable(Reason.OVERLOADED, ""))
         check(Cause.UNKNOWN, KindredException.Unavailable(Reason.RATE_LIMITED, "", mapOf("scope" to "address")))
         check(Cause.UNKNOWN, KindredException.Refused(Reason.CALLER_NOT_ALLOWED, ""))
+    }
+
+    @Test
+    fun `without a diagnosis from the cluster, a refusal explains itself`() = test {
+        val phone = Phone().apply { goOffline() }
+        suspend fun check(cause: Cause, error: KindredException) {
+            val diagnosis = phone.kindred.diagnose(error)
+            assertEquals(listOf(cause, emptyList<SafeStep>()), listOf(diagnosis.cause, diagnosis.steps))
+            assertEquals(error.isRetryable, Advice.WAIT in diagnosis.advice)
+            assertTrue(diagnosis.message, "its own words" in diagnosis.message)
+        }
+        val diskFull = KindredException.Unavailable(Reason.DISK_FULL, "its own words")
+        check(Cause.SERVER, diskFull)
+        check(Cause.SERVER, KindredException.Unavailable(Reason.OUTCOME_UNKNOWN, "", cause = diskFull))
+        check(Cause.UNKNOWN, KindredException.Refused(Reason.PROOF_INVALID, "its own words"))
+        check(Cause.LOCAL_STATE, KindredException.Refused(Reason.CODE_MISMATCH, "its own words"))
+        check(Cause.LOCAL_STATE, KindredException.Refused(Reason.TICKET_EXPIRED, "its own words"))
+    }
+
+    @Test
+    fun `a proxy's failure is not one of the network`() {
+        assertEquals("OUTCOME_UNKNOWN", errorName(fromIntermediary("", 502)))
+        val status = mapOf("grpc-status" to "14", "grpc-message" to "no healthy upstream")
+        val advice = fromStatus("", status::get)?.advice.orEmpty()
+        assertTrue(advice, advice.endsWith("no healthy upstream); try again later"))
     }
 
     @Test

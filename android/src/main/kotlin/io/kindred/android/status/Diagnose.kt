@@ -14,7 +14,19 @@ import io.kindred.android.transport.PlainCall
 import io.kindred.status.v1.DiagnoseReply
 import io.kindred.status.v1.DiagnoseRequest
 
-private val PROXY_FAILURES = setOf("500", "502", "503", "504")
+/** A code that was mistyped, or used too late or twice. */
+private val SLIPS =
+    setOf(
+        Reason.CODE_MISMATCH,
+        Reason.TICKET_ALREADY_USED,
+        Reason.TICKET_CANCELLED,
+        Reason.TICKET_EXPIRED,
+        Reason.TICKET_LOCKED,
+        Reason.TICKET_NOT_FOUND,
+    )
+
+/** These limits are no evidence against either side: a gateway that does not trust its proxy sees one address. */
+private val CALLER_SCOPES = setOf("account", "address", "device")
 
 /** For the failures whose cause only the device knows. The cluster's figures would advise it to wait. */
 internal fun diagnoseCredentials(reason: Reason?): Diagnosis? {
@@ -40,6 +52,7 @@ internal fun diagnoseCredentials(reason: Reason?): Diagnosis? {
 
 /** Makes a single attempt at each of its two calls. */
 internal suspend fun Gateway.diagnose(
+    failure: KindredException?,
     report: DiagnoseRequest.Builder,
     isOffline: Boolean,
     operation: Operation,
@@ -50,7 +63,7 @@ internal suspend fun Gateway.diagnose(
         summary?.let { report.clockOffsetMs = it.clockAheadMs }
         once(PlainCall(Methods.DIAGNOSE, report.build()), operation).toDiagnosis(summary)
     } catch (error: KindredException) {
-        localDiagnosis(error, isOffline, summary)
+        localDiagnosis(failure, error, isOffline, summary)
     }
 }
 
@@ -78,19 +91,32 @@ internal fun DiagnoseReply.toDiagnosis(summary: Summary?) = Diagnosis(
     clockAheadMillis = summary?.clockAheadMs,
 )
 
-/** What follows from the failure of the diagnosis itself. */
-internal fun localDiagnosis(error: KindredException, isOffline: Boolean, summary: Summary?): Diagnosis {
-    val (cause, message) = localCause(error, isOffline)
+/** [error] is the failure of the diagnosis itself. It counts only if [failure] is mere silence. */
+internal fun localDiagnosis(
+    failure: KindredException?,
+    error: KindredException,
+    isOffline: Boolean,
+    summary: Summary?,
+): Diagnosis {
+    val refusal = failure?.underlying?.takeIf { it.reason != Reason.UNREACHABLE }
+        ?: error.takeIf { it.isRetryable && it.reason != Reason.UNREACHABLE }
+    val (cause, message) = refusal?.let(::refusalCause) ?: silenceCause(error, isOffline)
     val steps =
         when {
-            cause == Cause.SERVER -> emptyList()
-            cause == Cause.LOCAL_NETWORK || error.isAddressLimit -> listOf(SafeStep.OTHER_NETWORK)
+            // A refusal names its own cause, which no other network or clock would change.
+            refusal != null || cause == Cause.SERVER -> emptyList()
+
+            cause == Cause.LOCAL_NETWORK -> listOf(SafeStep.OTHER_NETWORK)
+
+            error.reason != Reason.UNREACHABLE -> listOf(SafeStep.REFRESH)
+
             else -> listOf(SafeStep.REFRESH, SafeStep.CHECK_CLOCK, SafeStep.OTHER_NETWORK)
         }
+    val next = if (cause == Cause.LOCAL_NETWORK) Advice.SWITCH_NETWORK else Advice.WAIT
     return Diagnosis(
         cause = cause,
         message = message,
-        advice = listOf(Advice.KEEP_SESSION, if (cause == Cause.LOCAL_NETWORK) Advice.SWITCH_NETWORK else Advice.WAIT),
+        advice = listOfNotNull(Advice.KEEP_SESSION, next.takeIf { refusal == null || refusal.isRetryable }),
         steps = steps,
         incidents = summary?.status?.incidents.orEmpty(),
         isPartial = true,
@@ -99,22 +125,24 @@ internal fun localDiagnosis(error: KindredException, isOffline: Boolean, summary
     )
 }
 
-/** A failed lookup, connection or TLS handshake is no evidence against the network: an outage looks the same. */
-private fun localCause(error: KindredException, isOffline: Boolean): Pair<Cause, String> {
-    val httpStatus = error.metadata["http_status"]
-    return when {
-        httpStatus in PROXY_FAILURES -> Cause.SERVER to "A proxy cannot reach the service."
-        httpStatus != null -> Cause.UNKNOWN to "Something other than the service answered, with HTTP $httpStatus."
-        error.reason == Reason.UNREACHABLE && isOffline -> Cause.LOCAL_NETWORK to "This device is offline."
-        error.reason == Reason.UNREACHABLE -> Cause.UNKNOWN to NO_GATEWAY
-        error.reason == Reason.SHARD_UNAVAILABLE -> Cause.SERVER to NO_CLUSTER
-        error.isAddressLimit -> Cause.UNKNOWN to "The service limits this address, which others may share."
-        error.isBusy -> Cause.SERVER to "The service is too busy to answer."
-        else -> Cause.UNKNOWN to "The service gave no diagnosis."
-    }
+private fun refusalCause(refusal: KindredException): Pair<Cause, String> {
+    val cause =
+        when {
+            refusal.reason in SLIPS -> Cause.LOCAL_STATE
+            refusal is KindredException.Unavailable && refusal.metadata["scope"] !in CALLER_SCOPES -> Cause.SERVER
+            else -> Cause.UNKNOWN
+        }
+    return cause to "The call failed (${refusal.message})."
 }
 
-private val KindredException.isBusy get() = reason == Reason.RATE_LIMITED || reason == Reason.OVERLOADED
-
-/** It is no evidence either, because a gateway that does not trust its proxy sees all users at one address. */
-private val KindredException.isAddressLimit get() = isBusy && metadata["scope"] == "address"
+/** A failed lookup, connection or TLS handshake is no evidence against the network: an outage looks the same. */
+private fun silenceCause(error: KindredException, isOffline: Boolean): Pair<Cause, String> {
+    val httpStatus = error.metadata["http_status"]
+    return when {
+        error.reason != Reason.UNREACHABLE -> Cause.UNKNOWN to "The service gave no diagnosis."
+        error.isProxyFailure -> Cause.SERVER to NO_UPSTREAM
+        httpStatus != null -> Cause.UNKNOWN to "Something other than the service answered, with HTTP $httpStatus."
+        isOffline -> Cause.LOCAL_NETWORK to "This device is offline."
+        else -> Cause.UNKNOWN to NO_GATEWAY
+    }
+}

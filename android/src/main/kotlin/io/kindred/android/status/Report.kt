@@ -38,7 +38,7 @@ internal suspend fun Client.report(failure: KindredException?, givenStage: Diagn
     val stage = givenStage ?: step?.stage ?: Diagnosis.Stage.SESSION.takeIf { isAboutSession }
     val report = DiagnoseRequest.newBuilder()
     report.stage = Stage.entries.find { it.name == "STAGE_$stage" } ?: Stage.STAGE_UNSPECIFIED
-    report.error = failure?.let(::errorName) ?: if (givenStage == null) "" else "TIMEOUT"
+    report.error = failure?.underlying?.let(::errorName) ?: if (givenStage == null) "" else "TIMEOUT"
     report.homeRegion = record?.signedIn?.homeRegion.orEmpty()
     report.region = step?.region ?: report.homeRegion
     report.scope = failure?.metadata?.get("scope").orEmpty()
@@ -56,9 +56,16 @@ internal suspend fun Client.report(failure: KindredException?, givenStage: Diagn
     return report
 }
 
-private fun errorName(failure: KindredException): String = when (failure.reason) {
-    Reason.UNREACHABLE -> "NETWORK"
+/** An OUTCOME_UNKNOWN at a deadline has the last refusal as its cause. */
+internal val KindredException.underlying: KindredException get() = (cause as? KindredException)?.underlying ?: this
+
+internal fun errorName(failure: KindredException): String = when (failure.reason) {
+    // The cluster would answer NETWORK with the advice to use another one.
+    Reason.UNREACHABLE -> if (failure.isProxyFailure) Reason.OUTCOME_UNKNOWN.name else "NETWORK"
+
     Reason.STORAGE_FAILED -> "STORAGE"
+
     Reason.UNKNOWN -> failure.metadata["reason"].orEmpty()
-    else -> (failure.cause as? KindredException)?.let(::errorName) ?: failure.reason.name
+
+    else -> failure.reason.name
 }

@@ -15,7 +15,11 @@ import io.kindred.status.v1.GetSummaryRequest
 import io.kindred.status.v1.IncidentNotice
 
 internal const val NO_GATEWAY = "This device gets no answer. The cause may be its network or the service."
-internal const val NO_CLUSTER = "The gateway answers, but it cannot reach the service behind it."
+internal const val NO_UPSTREAM = "A proxy cannot reach the service."
+private const val NO_CLUSTER = "The gateway answers, but it cannot reach the service behind it."
+
+/** Whether a proxy has answered, so that the device's network works. */
+internal val KindredException.isProxyFailure get() = metadata["http_status"] in setOf("500", "502", "503", "504")
 
 internal class Summary(val status: ServiceStatus, val clockAheadMs: Long)
 

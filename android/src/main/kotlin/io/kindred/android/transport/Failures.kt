@@ -97,7 +97,9 @@ internal fun fromStatus(url: String, trailer: (String) -> String?): KindredExcep
         } catch (_: InvalidProtocolBufferException) {
             null
         }
-    return decoded ?: unreachable(url, "gRPC status $code ${trailer("grpc-message").orEmpty()}".trim())
+    val detail = "gRPC status $code ${trailer("grpc-message").orEmpty()}".trim().take(QUOTED_CHARS)
+    val advice = "a proxy or the gateway at $url failed the call ($detail); try again later"
+    return decoded ?: KindredException.Unavailable(Reason.UNREACHABLE, advice)
 }
 
 /** How a ticket has ended without a link. */
