@@ -121,6 +121,15 @@ class StatusTest {
     }
 
     @Test
+    fun `without a status from the cluster, the warning says only what the device saw`() = test {
+        val phone = Phone().apply { goOffline() }
+        suspend fun problem() = phone.kindred.signOutWarning()?.message?.substringBefore('.')
+        assertEquals("This device gets no answer", problem())
+        phone.network = { _, _ -> throw fromIntermediary("", 502) }
+        assertEquals("A proxy cannot reach the service", problem())
+    }
+
+    @Test
     fun `every call has the app and the last valid labels`() = test {
         val phone = Phone()
         phone.kindred.labels = mapOf("os" to "tv", "os_version" to "9", "channel" to "β &=\n")

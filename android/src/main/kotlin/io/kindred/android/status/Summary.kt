@@ -44,7 +44,7 @@ internal suspend fun Gateway.serviceStatus(operation: Operation): ServiceStatus 
 } catch (error: KindredException.Unavailable) {
     val message =
         when (error.reason) {
-            Reason.UNREACHABLE -> NO_GATEWAY
+            Reason.UNREACHABLE -> if (error.isProxyFailure) NO_UPSTREAM else NO_GATEWAY
             Reason.SHARD_UNAVAILABLE -> NO_CLUSTER
             else -> throw error
         }
@@ -55,8 +55,8 @@ internal suspend fun Gateway.serviceStatus(operation: Operation): ServiceStatus 
 internal fun ServiceStatus.toSignOutWarning(): SignOutWarning? {
     val isCalm = condition == ServiceStatus.Condition.OPERATIONAL || condition == ServiceStatus.Condition.UNKNOWN
     if (isCalm && incidents.isEmpty()) return null
-    val message = "The service has problems. If you sign out now, you may not be able to sign in again soon."
-    return SignOutWarning(message, this)
+    val problem = if (condition == ServiceStatus.Condition.UNREACHABLE) message else "The service has problems."
+    return SignOutWarning("$problem If you sign out now, you may not be able to sign in again soon.", this)
 }
 
 internal fun IncidentNotice.toIncident() = Incident("$id", message)
