@@ -9,7 +9,7 @@ import * as pb from '../gen/link/kindred/status/v1/status_pb.js';
 import { LABEL_BYTES_MAX } from '../limits.js';
 import { phaseId } from '../storage/record.js';
 import { diagnoseCredentials, diagnoseLocally } from './local.js';
-import { getSummary, toIncident } from './summary.js';
+import { getSummary, isProxyFailure, toIncident } from './summary.js';
 import type { Advice, Attempt, Cause, Diagnosis, SafeStep, ServiceStatus, Stage, Symptom } from './types.js';
 
 const STAGES: Record<Stage, pb.Stage> = {
@@ -28,6 +28,11 @@ const ERRORS: Partial<Record<ErrorReason, string>> = {
   STORAGE_FAILED: 'STORAGE',
 };
 
+function errorName(symptom: Symptom): string {
+  // The cluster would answer NETWORK with the advice to use another one.
+  return isProxyFailure(symptom) ? 'OUTCOME_UNKNOWN' : (ERRORS[symptom.reason] ?? symptom.reason);
+}
+
 /** What keeps this device from linking or from using its session now, if anything does. */
 function currentSymptom(ctx: Context): Symptom | undefined {
   const record = ctx.store.record.value;
@@ -35,7 +40,7 @@ function currentSymptom(ctx: Context): Symptom | undefined {
   if (phase.kind === 'unlinked') return phase.failure;
   if (phase.kind === 'signed-out') return { reason: 'SIGNED_OUT', attempt: { stage: 'session' } };
   const live = ctx.live.value.phaseId === phaseId(record) ? ctx.live.value : undefined;
-  const symptom = live?.retrying ?? live?.failure ?? ctx.gateway.busy.value;
+  const symptom = live?.retrying ?? live?.failure ?? ctx.retrying;
   if (!symptom || phase.kind === 'recovering') return symptom;
   if (phase.kind === 'pairing') return { ...symptom, attempt: attemptOf(phase, live?.pairing) };
   return { ...symptom, attempt: { stage: 'session', region: phase.homeRegion } };
@@ -47,10 +52,12 @@ export async function diagnose(
   overrides: Attempt,
   signal: AbortSignal,
 ): Promise<Diagnosis> {
-  const symptom = failure ?? currentSymptom(ctx);
+  // An OUTCOME_UNKNOWN at a deadline has the last refusal as its cause.
+  const cause = (failure as Partial<KindredError> | undefined)?.cause;
+  const symptom = cause instanceof KindredError ? cause : (failure ?? currentSymptom(ctx));
   const known = diagnoseCredentials(symptom?.reason);
   if (known) return known;
-  const attempt = { ...symptom?.attempt, ...overrides };
+  const attempt = { ...(failure ?? symptom)?.attempt, ...overrides };
   // Apps call `link` at every start, so its failure does not show that the device has no session to keep.
   if (symptom?.reason === 'STORAGE_FAILED' && ctx.store.record.value.phase.kind === 'linked') attempt.stage = 'session';
   const report = toReport(ctx, symptom, attempt);
@@ -66,7 +73,7 @@ export async function diagnose(
     return { ...toDiagnosis(reply), clockAheadMs: summary?.clockAheadMs };
   } catch (error) {
     if (!(error instanceof KindredError) || error.reason === 'CLOSED') throw error;
-    const local = await diagnoseLocally(ctx, error, signal);
+    const local = await diagnoseLocally(ctx, symptom, error, signal);
     return { ...local, incidents: summary?.incidents ?? [], clockAheadMs: summary?.clockAheadMs };
   }
 }
@@ -77,7 +84,7 @@ function toReport(ctx: Context, symptom: Symptom | undefined, attempt: Attempt) 
   const { stage, region = '', homeRegion = ownHome ?? '', approverPlatform = '', approverAppVersion = '' } = attempt;
   const parties = { region, homeRegion, approverPlatform, approverAppVersion };
   if (stage !== undefined && !Object.hasOwn(STAGES, stage)) throw invalid('stage', Object.keys(STAGES).join(', '));
-  const error = symptom ? (ERRORS[symptom.reason] ?? symptom.reason) : '';
+  const error = symptom ? errorName(symptom) : '';
   for (const [field, text] of Object.entries({ ...parties, reason: error })) {
     if (typeof text === 'string' && utf8(text).length <= LABEL_BYTES_MAX) continue;
     throw invalid(field, `text of at most ${LABEL_BYTES_MAX} bytes`);

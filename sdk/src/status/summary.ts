@@ -2,7 +2,7 @@
 import type { Context } from '../context.js';
 import { hasReason, KindredError } from '../errors.js';
 import { Condition, type IncidentNotice, Status } from '../gen/link/kindred/status/v1/status_pb.js';
-import type { Incident, ServiceStatus, SignOutWarning } from './types.js';
+import type { Incident, ServiceStatus, SignOutWarning, Symptom } from './types.js';
 
 const CONDITIONS: Partial<Record<number, ServiceStatus['linking']>> = {
   [Condition.OPERATIONAL]: 'operational',
@@ -11,7 +11,13 @@ const CONDITIONS: Partial<Record<number, ServiceStatus['linking']>> = {
 };
 
 export const NO_GATEWAY = 'This device gets no answer from the service. The cause may be its network or the service.';
-export const NO_CLUSTER = 'The gateway answers, but it cannot reach the service behind it.';
+export const NO_UPSTREAM = 'A proxy cannot reach the service.';
+const NO_CLUSTER = 'The gateway answers, but it cannot reach the service behind it.';
+
+/** Whether a proxy has answered, so that the device's network works. */
+export function isProxyFailure({ metadata }: Symptom): boolean {
+  return ['500', '502', '503', '504'].includes(metadata?.http_status ?? '');
+}
 
 export function toIncident({ id, region, message }: IncidentNotice): Incident {
   return { id: String(id), region: region || undefined, message };
@@ -48,7 +54,8 @@ export async function status(ctx: Context, signal: AbortSignal): Promise<Service
     return await getSummary(ctx, signal);
   } catch (error) {
     if (!(error instanceof KindredError) || !hasReason(error, 'UNREACHABLE', 'SHARD_UNAVAILABLE')) throw error;
-    const message = error.reason === 'UNREACHABLE' ? NO_GATEWAY : NO_CLUSTER;
+    const noGateway = isProxyFailure(error) ? NO_UPSTREAM : NO_GATEWAY;
+    const message = error.reason === 'UNREACHABLE' ? noGateway : NO_CLUSTER;
     return { condition: 'unreachable', message, incidents: [], partial: true };
   }
 }
@@ -56,6 +63,7 @@ export async function status(ctx: Context, signal: AbortSignal): Promise<Service
 /** A session that has ended comes back only through a new link, so any trouble with linking is a reason to wait. */
 export function signOutWarning(status: ServiceStatus): SignOutWarning | undefined {
   if (['operational', 'unknown'].includes(status.condition) && status.incidents.length === 0) return undefined;
-  const message = 'The service has problems. If you sign out now, you may not be able to link this device again soon.';
+  const problem = status.condition === 'unreachable' ? status.message : 'The service has problems.';
+  const message = `${problem} If you sign out now, you may not be able to link this device again soon.`;
   return { message, status };
 }

@@ -15,7 +15,11 @@ import io.kindred.status.v1.GetSummaryRequest
 import io.kindred.status.v1.IncidentNotice
 
 internal const val NO_GATEWAY = "This device gets no answer. The cause may be its network or the service."
-internal const val NO_CLUSTER = "The gateway answers, but it cannot reach the service behind it."
+internal const val NO_UPSTREAM = "A proxy cannot reach the service."
+private const val NO_CLUSTER = "The gateway answers, but it cannot reach the service behind it."
+
+/** Whether a proxy has answered, so that the device's network works. */
+internal val KindredException.isProxyFailure get() = metadata["http_status"] in setOf("500", "502", "503", "504")
 
 internal class Summary(val status: ServiceStatus, val clockAheadMs: Long)
 
@@ -40,7 +44,7 @@ internal suspend fun Gateway.serviceStatus(operation: Operation): ServiceStatus 
 } catch (error: KindredException.Unavailable) {
     val message =
         when (error.reason) {
-            Reason.UNREACHABLE -> NO_GATEWAY
+            Reason.UNREACHABLE -> if (error.isProxyFailure) NO_UPSTREAM else NO_GATEWAY
             Reason.SHARD_UNAVAILABLE -> NO_CLUSTER
             else -> throw error
         }
@@ -51,8 +55,8 @@ internal suspend fun Gateway.serviceStatus(operation: Operation): ServiceStatus 
 internal fun ServiceStatus.toSignOutWarning(): SignOutWarning? {
     val isCalm = condition == ServiceStatus.Condition.OPERATIONAL || condition == ServiceStatus.Condition.UNKNOWN
     if (isCalm && incidents.isEmpty()) return null
-    val message = "The service has problems. If you sign out now, you may not be able to sign in again soon."
-    return SignOutWarning(message, this)
+    val problem = if (condition == ServiceStatus.Condition.UNREACHABLE) message else "The service has problems."
+    return SignOutWarning("$problem If you sign out now, you may not be able to sign in again soon.", this)
 }
 
 internal fun IncidentNotice.toIncident() = Incident("$id", message)
