@@ -27,3 +27,8 @@ pub(crate) const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 const _: () = assert!(QUERY_BYTES_MAX < HEADER_BYTES_MAX);
 const _: () = assert!(HEADER_TIMEOUT.as_secs() + READ_TIMEOUT.as_secs() < CONNECTION_TIMEOUT.as_secs());
+
+/// Most accounts that one search shows.
+pub(crate) const SEARCH_MATCHES_MAX: usize = 50;
+/// Most pages of 1,024 accounts that one search reads.
+pub(crate) const SEARCH_PAGES_MAX: usize = 200;

@@ -22,6 +22,9 @@ pub(super) struct Args {
     /// Only ids that start with this: text, or hex with a 0x prefix.
     #[arg(long, value_name = "PREFIX", allow_hyphen_values = true)]
     prefix: Option<String>,
+    /// Only accounts whose id or name contains this text, ignoring case. It may have to read every account.
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    search: Option<String>,
     /// Start after this id. A page that is not the last says which id to pass.
     #[arg(long, value_name = "ID", allow_hyphen_values = true)]
     after: Option<String>,
@@ -39,7 +42,7 @@ pub(super) async fn run(client: &Client, args: &Args, output: Output) -> anyhow:
             json!({
                 "account": format_account(&account.account), "home_region": account.home_region, "shard": account.shard,
                 "sessions": account.sessions, "companions": account.companions, "locked": account.locked,
-                "moving": account.moving,
+                "moving": account.moving, "name": account.name,
             })
         };
         return output::json(&json!({ "accounts": json_list(&accounts, account), "next": next }));
@@ -48,7 +51,7 @@ pub(super) async fn run(client: &Client, args: &Args, output: Output) -> anyhow:
         println!("No accounts found.");
         return Ok(());
     }
-    let mut rows = table(&["account", "home region", ">shard", ">sessions", ">companions", "state"]);
+    let mut rows = table(&["account", "home region", ">shard", ">sessions", ">companions", "state", "name"]);
     for account in &accounts {
         let state = match (account.locked, account.moving) {
             (true, true) => "locked, moving",
@@ -60,7 +63,7 @@ pub(super) async fn run(client: &Client, args: &Args, output: Output) -> anyhow:
             [account.shard, account.sessions, account.companions].map(|n| n.to_string());
         let id = format_account(&account.account);
         let region = escaped(&account.home_region);
-        rows.add_row([id, region, shard, sessions, companions, state.to_owned()]);
+        rows.add_row([id, region, shard, sessions, companions, state.to_owned(), escaped(&account.name)]);
     }
     print!("{}", lines(&rows));
     if let Some(next) = next {
@@ -76,11 +79,13 @@ async fn read(client: &Client, args: &Args) -> anyhow::Result<(Vec<AccountSummar
         prefix: id_bytes("--prefix", args.prefix.as_deref())?.into(),
         after: id_bytes("--after", args.after.as_deref())?.into(),
         page_size: 0,
+        search: args.search.clone().unwrap_or_default(),
     };
     let mut accounts = Vec::new();
     let limit = args.limit as usize;
     while accounts.len() <= limit {
-        request.page_size = u32::try_from(ACCOUNTS_SCANNED_MAX.min(limit + 1 - accounts.len()))?;
+        let wanted = if request.search.is_empty() { limit + 1 - accounts.len() } else { usize::MAX };
+        request.page_size = u32::try_from(ACCOUNTS_SCANNED_MAX.min(wanted))?;
         let page = client.list_accounts(request.clone()).await.map_err(|error| rpc_error("list", &error))?;
         accounts.extend(page.accounts);
         if page.next.is_empty() {

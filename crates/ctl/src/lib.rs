@@ -100,6 +100,10 @@ enum Command {
     Health(pairing_health::health::Args),
     /// Find the most likely cause of a client's failure. It asks the cluster, or works offline from a saved snapshot.
     Diagnose(pairing_health::diagnose::Args),
+    /// Find a pairing without its account: by the code on the user's screen, or by when a scan was refused.
+    ///
+    /// It shows up to 16 pairings. Each node keeps its refusals for 48 hours.
+    Pairings(pairings::Args),
     /// List the sessions that ended in a period, and their accounts. The default is the last hour.
     ///
     /// It reads every account, so it needs a quorum in every shard. Sign-outs are known for 90 days, but
@@ -201,6 +205,7 @@ async fn dispatch(args: Args) -> anyhow::Result<()> {
         Command::Account(account) => account::run(&client, account, args.output).await,
         Command::Console(console) => console::run(&args.nodes, &console, args.output).await,
         Command::Health(health) => pairing_health::health::run(&client, &health, args.output).await,
+        Command::Pairings(search) => pairings::find(&client, search, args.output).await,
         Command::SignOuts(sign_outs) => sign_outs::run(&client, &sign_outs, args.output).await,
         Command::Export(export) => export::run(&client, &export, args.output).await,
         Command::Import(import) => import::run(&client, &import, args.output).await,

@@ -11,7 +11,7 @@
 //! accounts. Start with [`snapshot`], which the other modules produce or read, and [`steps`].
 
 pub mod analysis;
-pub mod anomalies;
+mod anomalies;
 pub mod diagnosis;
 pub mod facts;
 pub mod faults;

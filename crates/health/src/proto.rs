@@ -99,8 +99,8 @@ structs! {
     Marker as Marker { wall_ms, subject, change; }
     Difference as Difference { dimension, value, affected_percent, others_percent; }
     Fault as Fault {
-        id, started_ms, detected_ms, last_seen_ms, last_loss_ms, ended_ms, cause, next_step, users, tickets, window_seconds,
-        fact, subject, regions;
+        id, started_ms, detected_ms, last_seen_ms, last_loss_ms, ended_ms, cause, next_step, users, tickets,
+        window_seconds, fact, subject, regions;
         journeys: encode_journeys, decode_journeys;
         state: encode_enum::<_, pb::FaultState>, decode_enum::<_, pb::FaultState>;
         severity: encode_enum::<_, pb::Severity>, decode_enum::<_, pb::Severity>;

@@ -68,7 +68,8 @@ pub struct Args {
     /// Exit when standard input closes, so that the process does not outlive its parent.
     #[arg(long, hide = true)]
     pub(super) lifeline: bool,
-    /// With --interval, tell these nodes when two rounds in a row fail, so that they open a fault. It needs a gateway's certificate.
+    /// With --interval, tell these nodes when two rounds in a row fail, so that they open a fault. It needs a
+    /// gateway's certificate.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     #[arg(env = "KINDRED_PROBE_ADDRESS")]
     pub(super) address: Vec<String>,

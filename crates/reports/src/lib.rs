@@ -6,6 +6,7 @@ pub mod backup;
 pub mod health;
 pub mod idle;
 
+pub mod moment;
 pub mod records;
 pub mod timeline;
 pub mod topology;

@@ -1,6 +1,6 @@
-//! Keeps a node's health history in files beside its store, one for each record and one for the facts.
-//! It is not in the store, because it
-//! must be written without a quorum, and its format must not depend on the cluster version.
+//! Keeps a node's health history in files beside its store: one for each record, one for the facts and one for refused
+//! scans. It is not in the store, because it must be written without a quorum, and its format must not depend on the
+//! cluster version.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -19,6 +19,7 @@ use prost::Message as _;
 
 const DIRECTORY: &str = "health";
 const FACTS_FILE: &str = "facts";
+const REFUSALS_FILE: &str = "refusals";
 const SAVE_INTERVAL: Duration = Duration::from_secs(2);
 
 pub struct HealthFiles {
@@ -27,6 +28,7 @@ pub struct HealthFiles {
     names: BTreeSet<String>,
     /// The revision of the history that they hold.
     revision: Option<u64>,
+    refusals_revision: u64,
     has_failed: bool,
 }
 
@@ -36,20 +38,22 @@ impl HealthFiles {
         let directory = data_dir.join(DIRECTORY);
         let mut names = BTreeSet::new();
         let mut history = History::default();
-        for entry in fs::read_dir(&directory).into_iter().flatten().flatten().filter(|it| it.file_name() != FACTS_FILE)
-        {
+        let entries = fs::read_dir(&directory).into_iter().flatten().flatten();
+        for entry in entries.filter(|it| it.file_name() != FACTS_FILE && it.file_name() != REFUSALS_FILE) {
             let is_small = entry.metadata().is_ok_and(|file| file.is_file() && file.len() <= RECORD_BYTES_MAX as u64);
             if !is_small || !fs::read(entry.path()).is_ok_and(|bytes| history.insert(&bytes)) {
                 tracing::warn!(file = %entry.path().display(), "ignoring a damaged record of the health history");
             }
             names.extend(entry.file_name().into_string().ok().filter(|_| is_small));
         }
-        (Self { directory, names, revision: None, has_failed: false }, history)
+        (Self { directory, names, revision: None, refusals_revision: 0, has_failed: false }, history)
     }
 
-    /// A damaged file counts as empty. The other nodes have copies of its logs.
-    pub fn load_facts(&self) -> FactLogs {
-        FactLogs::decode(&*fs::read(self.directory.join(FACTS_FILE)).unwrap_or_default()).unwrap_or_default()
+    /// Gives a node that has just started its history. A damaged file of facts or refusals counts as empty.
+    pub fn restore(&self, node: &HealthHistory, history: &History) {
+        let [facts, refusals] =
+            [FACTS_FILE, REFUSALS_FILE].map(|name| fs::read(self.directory.join(name)).unwrap_or_default());
+        node.restore(history, FactLogs::decode(&*facts).unwrap_or_default(), &refusals);
     }
 
     /// Writes the changes whenever there are any, until dropped.
@@ -63,16 +67,22 @@ impl HealthFiles {
     }
 
     pub fn save(&mut self, history: &HealthHistory) {
-        let facts = history.facts().encode_to_vec();
-        let result =
-            history.changed_since(self.revision).map_or(Ok(()), |history| self.write(&history)).and_then(|()| {
-                fs::create_dir_all(&self.directory)?;
-                files::replace(&self.directory.join(FACTS_FILE), &facts, files::PUBLIC)
-            });
+        let result = self.write_all(history);
         if let (Err(error), false) = (&result, self.has_failed) {
             tracing::warn!(directory = %self.directory.display(), %error, "cannot save the health history; will retry");
         }
         self.has_failed = result.is_err();
+    }
+
+    fn write_all(&mut self, history: &HealthHistory) -> io::Result<()> {
+        fs::create_dir_all(&self.directory)?;
+        history.changed_since(self.revision).map_or(Ok(()), |history| self.write(&history))?;
+        files::replace(&self.directory.join(FACTS_FILE), history.facts().encode_to_vec(), files::PUBLIC)?;
+        if let Some((revision, bytes)) = history.refusals_changed_since(self.refusals_revision) {
+            files::replace(&self.directory.join(REFUSALS_FILE), &bytes, files::PRIVATE)?;
+            self.refusals_revision = revision;
+        }
+        Ok(())
     }
 
     /// Deletes nothing until everything new is written, so that a crash loses no counts to downsampling.

@@ -142,7 +142,7 @@ async fn serve(
     };
     let health_files = Arc::new(parking_lot::Mutex::new(health_files));
     let health = node.health_history().clone();
-    health.restore(&stored_health, health_files.lock().load_facts());
+    health_files.lock().restore(&health, &stored_health);
     drop(stored_health);
     tracing::info!(
         name = %config.node.name, region = %config.node.region, gateway = %node.gateway_address(),

@@ -261,6 +261,7 @@ pub const METHODS: &[Method] = {
         row("/kindred.status.v1.Gateways/ReportGateway", DEVICES, PRIVATE, Exempt, UNLOGGED),
         row("/kindred.status.v1.Inspection/GetHistory", OPERATORS, PRIVATE, Exempt, UNLOGGED),
         row("/kindred.status.v1.Inspection/GetPairings", OPERATORS, PRIVATE, Exempt, UNLOGGED),
+        row("/kindred.status.v1.Inspection/FindPairings", OPERATORS, PRIVATE, Exempt, UNLOGGED),
         row("/kindred.status.v1.Inspection/PostNotice", OPERATORS, PRIVATE, Exempt, LOGGED),
         row("/kindred.status.v1.Status/Diagnose", DEVICES, read(Unchecked), Exempt, UNLOGGED),
         row("/kindred.status.v1.Status/GetHealth", OPERATORS, PRIVATE, Exempt, UNLOGGED),

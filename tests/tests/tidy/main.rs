@@ -46,7 +46,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("serve", "backend backup client config core gateway health node process replica rocks store telemetry wire"),
     ("gateway-cli", "client config connect core gateway node process telemetry wire"),
     ("sidecar", "client config connect core node process telemetry wire"),
-    ("probe", "client connect core node process telemetry wire"),
+    ("probe", "client connect core health node process telemetry wire"),
     ("device-cli", "client connect core process reports wire"),
     (
         "ctl",

@@ -31,6 +31,11 @@ impl Client {
         self.call(message, async |c, r| InspectionClient::new(c).get_pairings(r).await).await
     }
 
+    /// Finds pairings by a typed code, or by the time of a refusal. Operators only.
+    pub async fn find_pairings(&self, request: pb::FindPairingsRequest) -> Result<pb::FindPairingsReply, Error> {
+        self.call(request, async |c, r| InspectionClient::new(c).find_pairings(r).await).await
+    }
+
     /// Returns the public gateways and the offsets of the nodes' clocks. Operators only.
     pub async fn list_gateways(&self) -> Result<pb::ListGatewaysReply, Error> {
         self.call(pb::ListGatewaysRequest {}, async |c, r| GatewaysClient::new(c).list_gateways(r).await).await

@@ -21,7 +21,7 @@ use kindred_wire::pb::session::v1::why_signed_out_request::Which;
 use kindred_wire::pb::session::v1::{self as pb, EndReason, record_change, tombstone};
 use kindred_wire::reason::Reason;
 
-use super::{pairings, refuse};
+use super::{account_search, pairings, refuse};
 use crate::nodes::Nodes;
 use crate::query::Query;
 use crate::view::Tone;
@@ -29,6 +29,9 @@ use crate::view::blocks::{Empty, Facts, Field, Lookup, Notice};
 use crate::view::page::{Page, Section};
 use crate::view::table::{Cell, Table};
 use crate::view::text::{duration, or, sentence};
+
+/// How much of a session id the page shows beside a name.
+const SESSION_START_BYTES: usize = 4;
 
 /// Device names by session id.
 type Names = BTreeMap<Vec<u8>, String>;
@@ -42,52 +45,62 @@ pub(super) async fn page(State(nodes): State<Arc<Nodes>>, uri: Uri) -> Page {
     let query = Query::of(&uri);
     let [id, session] = ["id", "session"].map(|name| query.get(name).unwrap_or_default().to_owned());
     let fields = vec![
-        Field { name: "id", label: "Account id", value: id.clone(), is_required: true },
+        Field { name: "id", label: "Account id or name, or a part of one", value: id.clone(), is_required: true },
         Field { name: "session", label: "Session id (optional)", value: session.clone(), is_required: false },
     ];
     page.push(Lookup { action: "/account", fields });
     if id.is_empty() {
-        let text = "Find out which devices an account has, and why each one that is gone was signed out. Enter the id \
-            as text, or as hex after 0x. Add a session id to explain a sign-out that is older than the timeline, or \
-            one of a deleted account.";
+        let text = "Find out which devices an account has, and why each one that is gone was signed out. Enter an id \
+            as text, or as hex after 0x. Add a session id, or its start, to explain one sign-out. A sign-out that is \
+            older than the timeline, or of a deleted account, needs the whole session id.";
         page.push(Empty { text, command: "" });
         return page;
     }
     let Some(account) = AccountId::parse(&id) else {
         return refuse(page, StatusCode::BAD_REQUEST, "This is not an account id", "An account id has 1 to 64 bytes.");
     };
-    let session = match pasted::hex_id(&session).map(SessionId) {
-        None if !session.trim().is_empty() => {
-            return refuse(page, StatusCode::BAD_REQUEST, "This is not a session id", "It has 32 hex digits.");
+    let session = session.trim().trim_end_matches(['…', '.']);
+    let start = match pasted::hex_bytes(session)
+        .filter(|start| (SESSION_START_BYTES..=SessionId::LEN).contains(&start.len()))
+    {
+        None if !session.is_empty() => {
+            let help = "Enter its 32 hex digits, or the first 8.";
+            return refuse(page, StatusCode::BAD_REQUEST, "This is not a session id", help);
         }
-        session => session,
+        start => start,
     };
-    with_account(page, &nodes, &account, session).await
+    let mut page = with_account(page, &nodes, &account, start).await;
+    if page.status == StatusCode::NOT_FOUND {
+        page.push(account_search::section(&nodes, &id, query.get("after").and_then(AccountId::parse)).await);
+    }
+    page
 }
 
-async fn with_account(mut page: Page, nodes: &Nodes, account: &AccountId, session: Option<SessionId>) -> Page {
-    let (found, listed, timeline, why, recent) = tokio::join!(
+/// `session` is an id or its start.
+async fn with_account(mut page: Page, nodes: &Nodes, account: &AccountId, session: Option<Vec<u8>>) -> Page {
+    let (found, listed, timeline, recent) = tokio::join!(
         nodes.read(|client| async move { client.account(account, "").await }),
         nodes.read(|client| async move { client.sessions(account, "").await }),
         read_timeline(nodes, account),
-        read_why(nodes, account, session),
         nodes.read(|client| async move { client.pairings(account).await }),
     );
     let names = names(listed.as_ref().ok(), timeline.as_ref().ok());
-    if let Some(why) = why {
-        page.push(why_section(why, &names));
+    if let Some(start) = session {
+        let known: Vec<_> = names.keys().filter(|id| id.starts_with(&start)).collect();
+        match SessionId::from_slice(if let [only] = known[..] { only } else { &start }) {
+            Some(id) => page.push(why_section(read_why(nodes, account, id).await, &names)),
+            None => {
+                let help = "None of the sessions below has such an id, or several have. Enter all 32 hex digits.";
+                page.push(Notice::new(Tone::Warning, "This start does not identify a session", help));
+            }
+        }
     }
     match found {
         Ok(found) => page.push(summary(account, &found)),
         Err(error) if error.reason() == Some(Reason::AccountNotFound) => {
-            let help = "It was never registered, or it was deleted. Ids are compared exactly, including case and \
-                spaces.";
-            let mut notice = Notice::new(Tone::Warning, "No such account", help);
-            if let Some(trimmed) = AccountId::new(account.as_bytes().trim_ascii()).filter(|other| other != account) {
-                notice = notice.link("Try it without the spaces around it", &href(&trimmed));
-            }
+            let help = "No account has exactly this id. If one had, it was deleted.";
             page.status = StatusCode::NOT_FOUND;
-            page.push(notice);
+            page.push(Notice::new(Tone::Warning, "No such account", help));
             return page;
         }
         Err(error) => page.push(Notice::failed("the account", &error)),
@@ -119,14 +132,8 @@ async fn read_timeline(nodes: &Nodes, account: &AccountId) -> Result<Timeline, T
     answer.await?
 }
 
-async fn read_why(
-    nodes: &Nodes,
-    account: &AccountId,
-    session: Option<SessionId>,
-) -> Option<Result<pb::WhySignedOutReply, Error>> {
-    let id = session?;
-    let which = move || Which::Session(raw(id.as_bytes()));
-    Some(nodes.read(|client| async move { client.why(account, which(), "").await }).await)
+async fn read_why(nodes: &Nodes, account: &AccountId, id: SessionId) -> Result<pb::WhySignedOutReply, Error> {
+    nodes.read(|client| async move { client.why(account, Which::Session(raw(id.as_bytes())), "").await }).await
 }
 
 fn names(listed: Option<&pb::ListSessionsReply>, timeline: Option<&Timeline>) -> Names {
@@ -150,7 +157,7 @@ pub(super) fn device(device: Option<&pb::Device>) -> Cell {
 /// A session by its device's name and the start of its id, which tells devices of the same name apart.
 fn session_cell(id: &[u8], names: &Names) -> Cell {
     match names.get(id) {
-        Some(name) => Cell::text(name).note(format!("{}…", hex(id.get(..4).unwrap_or(id)))),
+        Some(name) => Cell::text(name).note(format!("{}…", hex(id.get(..SESSION_START_BYTES).unwrap_or(id)))),
         None => Cell::id(id),
     }
 }

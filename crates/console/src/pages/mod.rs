@@ -1,6 +1,7 @@
 //! The pages. Each reads its sources concurrently, and shows an error in place of any that fails.
 
 mod account;
+mod account_search;
 mod gateways;
 mod health;
 mod incidents;

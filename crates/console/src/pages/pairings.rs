@@ -1,8 +1,8 @@
-//! An account's recent pairings and handoffs, in the words of the ticket lookup.
+//! Lists of pairings and handoffs, in the words of the ticket lookup.
 
 use kindred_client::Error;
-use kindred_core::id::hex;
-use kindred_wire::pb::status::v1::GetPairingsReply;
+use kindred_core::id::{AccountId, hex};
+use kindred_wire::pb::status::v1::{GetPairingsReply, GetTicketReply};
 
 use super::{account, ticket};
 use crate::view::Tone;
@@ -11,23 +11,32 @@ use crate::view::page::Section;
 use crate::view::table::{Cell, Table};
 use crate::view::text::{duration, sentence};
 
+pub(super) fn table(title: &'static str, tickets: &[GetTicketReply], names_accounts: bool) -> Table {
+    let rows = tickets.iter().map(|it| {
+        let (tone, title, _) = ticket::verdict(it);
+        let age = Cell::text(format!("{} ago", duration(it.age_ms)));
+        let scanner = match AccountId::new(&it.account).filter(|_| names_accounts) {
+            Some(id) => Cell::name(&id).link(account::href(&id)).note(ticket::scanner_app(it)),
+            None => ticket::scanner(it),
+        };
+        [
+            if it.ticket.is_empty() { age } else { age.link(format!("/ticket?id={}", hex(&it.ticket))) },
+            account::device(it.device.as_ref()),
+            scanner,
+            Cell::badge(tone, ticket::state(it)),
+            Cell::name(title).note(sentence(&it.explanation)),
+        ]
+    });
+    Table::new(title, ["When", "Device", "Scanned by", "State", "What happened"], rows)
+}
+
 pub(super) fn section(read: &Result<GetPairingsReply, Error>) -> Section {
     let section = Section::new("Recent pairings");
     let GetPairingsReply { tickets, handoffs } = match read {
         Ok(reply) => reply,
         Err(error) => return section.with(Notice::failed("the pairings", error)),
     };
-    let rows = tickets.iter().map(|it| {
-        let (tone, title, _) = ticket::verdict(it);
-        [
-            Cell::text(format!("{} ago", duration(it.age_ms))).link(format!("/ticket?id={}", hex(&it.ticket))),
-            account::device(it.device.as_ref()),
-            ticket::scanner(it),
-            Cell::badge(tone, it.state.to_lowercase()),
-            Cell::name(title).note(sentence(&it.explanation)),
-        ]
-    });
-    let table = Table::new("Recent pairings", ["Opened", "Device", "Scanned by", "State", "What happened"], rows);
+    let table = table("Recent pairings", tickets, false);
     let empty = "There is no recent pairing to show. A link whose session has ended appears in the timeline instead.";
     let mut section = section.with(table.or_empty(empty));
     // A handoff may be begun again after its ticket was removed.

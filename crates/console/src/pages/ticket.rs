@@ -5,14 +5,16 @@ use std::sync::Arc;
 use axum::extract::State;
 use http::{StatusCode, Uri};
 use kindred_client::Qr;
+use kindred_core::code::Code;
 use kindred_core::id::{AccountId, TicketId};
 use kindred_process::output::timestamp;
+use kindred_reports::moment::moment;
 use kindred_wire::pasted;
 use kindred_wire::pb::handoff::v1::State as HandoffState;
-use kindred_wire::pb::status::v1::{Cohort, GetTicketReply, HandoffSummary, Stage};
+use kindred_wire::pb::status::v1::{Cohort, FindPairingsRequest, GetTicketReply, HandoffSummary, Stage};
 use kindred_wire::reason::Reason;
 
-use super::{account, refuse};
+use super::{account, pairings, refuse};
 use crate::nodes::Nodes;
 use crate::query::Query;
 use crate::view::Tone;
@@ -29,12 +31,22 @@ pub(super) async fn page(State(nodes): State<Arc<Nodes>>, uri: Uri) -> Page {
     let parsed = parse(&input);
     // A QR payload lets its holder scan the ticket, so only the id is shown again.
     let value = parsed.map_or_else(|_| input.clone(), |ticket| ticket.to_string());
-    let field = Field { name: "id", label: "Ticket id, or text of the QR code", value, is_required: true };
+    let field =
+        Field { name: "id", label: "Typed code, time, ticket id, or text of the QR code", value, is_required: true };
     page.push(Lookup { action: "/ticket", fields: vec![field] });
     if input.is_empty() {
-        let text = "Find out where a pairing is stuck. Enter the ticket's 32 hex digits, or paste the text of its QR \
-            code. That text may be an HTTPS link, and contains this:";
+        let text = "Find out where a pairing is stuck. Enter the code on the user's screen, the ticket's 32 hex digits, \
+            or the text of its QR code. A time such as “an hour ago” lists the scans that were refused then. The text \
+            of a QR code may be an HTTPS link, and contains this:";
         page.push(Empty { text, command: "kindred://link/1?r=…" });
+        return page;
+    }
+    if let Some(request) = search(&input).filter(|_| parsed.is_err()) {
+        let request = &request;
+        match nodes.read(|client| async move { client.find_pairings(request.clone()).await }).await {
+            Ok(reply) => page.push(found(request, &reply.tickets)),
+            Err(error) => page.push(Notice::failed("the pairings", &error)),
+        }
         return page;
     }
     let ticket = match parsed {
@@ -45,7 +57,7 @@ pub(super) async fn page(State(nodes): State<Arc<Nodes>>, uri: Uri) -> Page {
         Ok(reply) => push_ticket(&mut page, &ticket, &reply),
         Err(error) if matches!(error.reason(), Some(Reason::TicketNotFound | Reason::InvalidRequest)) => {
             let help = "Check the id. A ticket that was never scanned is removed soon after it expires, and any \
-                other after 24 hours.";
+                other after 24 hours. A refusal is kept for 48 hours.";
             return refuse(page, StatusCode::NOT_FOUND, "No such ticket", help);
         }
         Err(error) => page.push(Notice::failed("the ticket", &error)),
@@ -53,8 +65,25 @@ pub(super) async fn page(State(nodes): State<Arc<Nodes>>, uri: Uri) -> Page {
     page
 }
 
+fn search(input: &str) -> Option<FindPairingsRequest> {
+    match Code::parse(input) {
+        Some(code) => Some(FindPairingsRequest { code: code.formatted(), around_ms: 0 }),
+        None => Some(FindPairingsRequest { code: String::new(), around_ms: moment(input).ok()?.max(1) }),
+    }
+}
+
+fn found(request: &FindPairingsRequest, tickets: &[GetTicketReply]) -> Section {
+    let table = pairings::table("Pairings", tickets, true);
+    if request.around_ms == 0 {
+        let empty = "No node remembers this code. A code that nobody typed is forgotten soon after it expires.";
+        return Section::new("Pairings with this code").with(table.or_empty(empty));
+    }
+    Section::new(&format!("Refusals nearest to {}", timestamp(request.around_ms)))
+        .with(table.or_empty("No node remembers a refused scan or approval from the last 48 hours."))
+}
+
 fn parse(input: &str) -> Result<TicketId, &'static str> {
-    const NEITHER: &str = "enter a ticket id of 32 hex digits, or the whole text of a QR code";
+    const NEITHER: &str = "enter a code of 8 letters, a time, a ticket id of 32 hex digits, or a QR code's whole text";
     if let Some(id) = pasted::hex_id(input) {
         return Ok(TicketId(id));
     }
@@ -71,6 +100,8 @@ pub(super) fn verdict(reply: &GetTicketReply) -> (Tone, &'static str, Option<usi
     let is_stalled = reply.handoff.as_ref().is_some_and(|it| it.is_stalled && has_begun(it));
     match (reply.state.as_str(), refused) {
         ("OPEN", Some(Stage::Scan)) => (Tone::Bad, "The scan was refused", Some(1)),
+        ("NO_TICKET", Some(Stage::Scan)) => (Tone::Bad, "The scan was refused", None),
+        ("NO_TICKET", _) => (Tone::Bad, "The approval was refused", None),
         ("OPEN", _) => (Tone::Neutral, "Waiting to be scanned", Some(1)),
         ("SCANNED", Some(_)) => (Tone::Bad, "The approval was refused", Some(2)),
         ("SCANNED", None) => (Tone::Warning, "Waiting for approval", Some(2)),
@@ -87,10 +118,24 @@ fn has_begun(handoff: &HandoffSummary) -> bool {
     handoff.status.as_ref().is_some_and(|status| status.state() != HandoffState::NotStarted)
 }
 
-/// The session that scanned the ticket, and its app at that time.
+pub(super) fn state(reply: &GetTicketReply) -> String {
+    reply.state.to_lowercase().replace('_', " ")
+}
+
+/// The device that scanned the ticket, and its app at that time.
 pub(super) fn scanner(reply: &GetTicketReply) -> Cell {
-    let app = reply.approver_device.as_ref().map(|device| format!("{} {}", device.platform, device.app_version));
-    Cell::id(&reply.approver).note(app.unwrap_or_default())
+    match &reply.approver_device {
+        Some(device) if !device.display_name.is_empty() => account::device(Some(device)),
+        _ => Cell::id(&reply.approver).note(scanner_app(reply)),
+    }
+}
+
+pub(super) fn scanner_app(reply: &GetTicketReply) -> String {
+    reply
+        .approver_device
+        .as_ref()
+        .map(|device| format!("{} {}", device.platform, device.app_version))
+        .unwrap_or_default()
 }
 
 fn push_ticket(page: &mut Page, ticket: &TicketId, reply: &GetTicketReply) {
@@ -98,7 +143,7 @@ fn push_ticket(page: &mut Page, ticket: &TicketId, reply: &GetTicketReply) {
         page.push(Notice::stale(&format!("shard {}", reply.shard)));
     }
     let (tone, title, done) = verdict(reply);
-    let mut section = Section::new("Pairing").badge(tone, &reply.state.to_lowercase());
+    let mut section = Section::new("Pairing").badge(tone, &state(reply));
     if let Some(done) = done {
         section = section.with(Steps::new(&STEPS, done));
     }
@@ -119,13 +164,17 @@ fn push_ticket(page: &mut Page, ticket: &TicketId, reply: &GetTicketReply) {
         .with("Account", owner)
         .with("Scanned by", scanner(reply))
         .with("Last refusal", Cell::code(refusal.reason).note(refused_at))
-        .with("Method", Cell::text(if reply.method == "CODE" { "typed code" } else { reply.method.as_str() }))
-        .with("Opened", Cell::text(format!("{} ago", duration(reply.age_ms))))
-        .with("Expires in", Cell::text(if reply.ttl_ms > 0 { duration(reply.ttl_ms) } else { String::new() }))
-        .with("Region", Cell::text(&reply.region).note(format!("shard {}", reply.shard)))
-        .with("Policy", Cell::text(format!("v{}", reply.policy_version)).note(cohort))
-        .with("Ticket", Cell::code(ticket))
-        .with("New session", Cell::id(&reply.session));
+        .with("Ticket", Cell::code(ticket));
+    let facts = match reply.state.as_str() {
+        "NO_TICKET" => facts,
+        _ => facts
+            .with("Method", Cell::text(if reply.method == "CODE" { "typed code" } else { reply.method.as_str() }))
+            .with("Opened", Cell::text(format!("{} ago", duration(reply.age_ms))))
+            .with("Expires in", Cell::text(if reply.ttl_ms > 0 { duration(reply.ttl_ms) } else { String::new() }))
+            .with("Region", Cell::text(&reply.region).note(format!("shard {}", reply.shard)))
+            .with("Policy", Cell::text(format!("v{}", reply.policy_version)).note(cohort))
+            .with("New session", Cell::id(&reply.session)),
+    };
     page.push(Section::new("Details").with(facts));
 }
 

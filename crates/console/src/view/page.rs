@@ -3,6 +3,8 @@
 use askama::Template;
 use axum::response::{Html, IntoResponse, Response};
 use http::{StatusCode, Uri};
+use kindred_process::output::timestamp;
+use kindred_reports::moment::now_ms;
 
 use super::Tone;
 use super::blocks::{Link, Notice};
@@ -24,6 +26,8 @@ const NAVIGATION: [(&str, &str); 6] = [
 #[template(path = "page.html")]
 pub(crate) struct Page {
     title: String,
+    /// When the data was read; empty on a page that has none.
+    as_of: String,
     navigation: Vec<Link>,
     /// Turns the automatic refresh on or off.
     refresh: Option<Link>,
@@ -39,7 +43,7 @@ pub(crate) struct Page {
 impl Page {
     pub(crate) fn new(title: &str, uri: &Uri) -> Self {
         let navigation = NAVIGATION.map(|(path, name)| Link::new(name, path, path == uri.path())).into();
-        Self { title: title.to_owned(), navigation, ..Self::default() }
+        Self { title: title.to_owned(), as_of: timestamp(now_ms()), navigation, ..Self::default() }
     }
 
     /// A page whose data keeps changing, so that it offers to refresh itself.

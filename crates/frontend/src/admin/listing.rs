@@ -25,6 +25,7 @@ use crate::routing::ShardRouter;
 use crate::subsystems::Subsystems;
 
 const PAGE_SIZE_DEFAULT: usize = 100;
+const SEARCH_BYTES_MAX: usize = 256;
 /// How many shards are read concurrently.
 const CONCURRENCY: usize = 64;
 /// Each shard is asked for twice its share of a page, plus this many.
@@ -65,6 +66,9 @@ impl AccountsService {
             Ok(size) if size <= ACCOUNTS_SCANNED_MAX => size,
             _ => return Err(invalid("page_size")),
         };
+        if request.search.len() > SEARCH_BYTES_MAX {
+            return Err(invalid("search").expecting(format!("at most {SEARCH_BYTES_MAX} bytes")));
+        }
         let region =
             (!request.region.is_empty()).then(|| self.router.known_region(&request.region, "region")).transpose()?;
         let map = self.router.shards().map();
@@ -80,7 +84,12 @@ impl AccountsService {
         if region.is_none() && map.regions.len() > 1 {
             self.read_shards(&shards, &selection, &mut merged).await?;
         }
-        Ok(merged.into_page(size))
+        let mut page = merged.into_page(size);
+        let search = request.search.trim().to_lowercase();
+        let has_match = |text: &str| text.to_lowercase().contains(&search);
+        page.accounts
+            .retain(|it| search.is_empty() || has_match(&it.name) || has_match(&String::from_utf8_lossy(&it.account)));
+        Ok(page)
     }
 
     /// Reads a page of each shard, given with its region and its slots in this node's shard map.
@@ -129,6 +138,7 @@ impl Merged {
                 companions: account.companions,
                 locked: account.is_locked,
                 moving: account.is_moving,
+                name: account.name,
             };
             self.accounts.insert(account.id, summary);
         }

@@ -1,4 +1,5 @@
-//! Merges the counts and the facts of all nodes. A node that does not answer in time is named as missing, and never fails a call.
+//! Merges the counts and the facts of all nodes. A node that does not answer in time is named as missing, and
+//! never fails a call.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -9,7 +10,7 @@ use futures::future::{BoxFuture, Shared, join, join_all, join3};
 use kindred_core::env::Env;
 
 use kindred_health::analysis::Analysis;
-use kindred_health::anomalies;
+
 use kindred_health::facts::Table;
 use kindred_health::faults::{self, Fault, FaultState};
 use kindred_health::guardrail::{ArmCounts, TrialCounts};
@@ -134,13 +135,10 @@ impl ClusterHealth {
         let facts = table.faults(now_ms.saturating_sub(LISTED_MS), now_ms);
         let windows = snapshots.into_iter().map(|it| Analysis::new(Snapshot { baseline: baseline.clone(), ..it }));
         let mut windows: Vec<_> = windows.collect();
-        let borrowed = Vec::from_iter(&windows);
-        let findings = anomalies::find(&borrowed);
-        faults::update(&mut faults, &facts, &borrowed, &findings, now_ms);
+        let mut anomalies = faults::update(&mut faults, &facts, &Vec::from_iter(&windows), now_ms);
         self.monitor.faults.lock().clone_from(&faults);
         let symptoms = || faults.iter().filter(|it| it.state == FaultState::Active).flat_map(|it| &it.symptoms);
-        let anomalies =
-            findings.into_iter().map(|it| it.anomaly).filter(|it| symptoms().any(|known| known.is_same(it))).collect();
+        anomalies.retain(|it| symptoms().any(|known| known.is_same(it)));
         let faults = joined(faults, facts);
         let incidents = self.incidents(&table, &faults);
         windows.iter_mut().for_each(|window| window.snapshot.incidents.clone_from(&incidents));
@@ -240,9 +238,8 @@ impl ClusterHealth {
         history::cut_at(whole.with_funnel(history::step_seconds(&period)), now_ms)
     }
 
-    /// What each node remembers of a ticket, or of an account's latest tickets. Either id may be empty.
-    pub(crate) async fn ticket_notes(&self, ticket: &[u8], account: &[u8]) -> Vec<TicketNote> {
-        let request = HealthRequest { ticket: ticket.to_vec(), account: account.to_vec(), ..Default::default() };
+    /// What each node remembers of the tickets that `request` selects.
+    pub(crate) async fn ticket_notes(&self, request: HealthRequest) -> Vec<TicketNote> {
         self.ask_all(request).await.0.into_values().flat_map(|reply| reply.tickets).collect()
     }
 

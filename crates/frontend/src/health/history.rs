@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::counting::counts::Counts;
+use super::ticket_log::TicketLog;
 
 const COPY_INTERVAL: Duration = Duration::from_secs(5);
 /// Old records are downsampled at every this many intervals.
@@ -33,19 +34,26 @@ pub struct HealthHistory {
     shards: Weak<dyn Shards>,
     counts: Arc<Counts>,
     facts: Arc<Mutex<Table>>,
+    tickets: Arc<TicketLog>,
     history: Mutex<History>,
     /// After the time at which it expires.
     baseline: Mutex<(u64, Baseline)>,
 }
 
 impl HealthHistory {
-    pub(super) fn new(shards: &Arc<dyn Shards>, counts: Arc<Counts>, facts: Arc<Mutex<Table>>) -> Self {
+    pub(super) fn new(
+        shards: &Arc<dyn Shards>,
+        counts: Arc<Counts>,
+        facts: Arc<Mutex<Table>>,
+        tickets: Arc<TicketLog>,
+    ) -> Self {
         let (history, baseline) = Default::default();
-        Self { node: shards.node_name(), shards: Arc::downgrade(shards), counts, facts, history, baseline }
+        Self { node: shards.node_name(), shards: Arc::downgrade(shards), counts, facts, tickets, history, baseline }
     }
 
     /// Takes back what an earlier run stored. Call it once, as soon as the node has started.
-    pub fn restore(&self, stored: &History, facts: FactLogs) {
+    pub fn restore(&self, stored: &History, facts: FactLogs, refusals: &[u8]) {
+        self.tickets.refusals.lock().restore(refusals);
         self.facts.lock().restore(facts, self.counts.now_ms());
         let mut history = self.history.lock();
         stored.records().values().for_each(|record| _ = history.insert(&record.bytes));
@@ -58,6 +66,14 @@ impl HealthHistory {
     /// The logs of facts, which change every second.
     pub fn facts(&self) -> FactLogs {
         self.facts.lock().newer_than(&BTreeMap::new(), self.counts.now_ms())
+    }
+
+    /// The revision and the bytes of the refused scans and approvals, unless they still have this revision. They name
+    /// accounts.
+    pub fn refusals_changed_since(&self, revision: u64) -> Option<(u64, Vec<u8>)> {
+        let mut refusals = self.tickets.refusals.lock();
+        refusals.expire(self.counts.now_ms());
+        (refusals.revision != revision).then(|| (refusals.revision, refusals.encode()))
     }
 
     /// Says why the node is about to stop, as a clause.

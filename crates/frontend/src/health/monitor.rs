@@ -36,7 +36,7 @@ pub(crate) struct Monitor {
     pub(super) endings: Arc<Endings>,
     pub(super) callers: Arc<Callers>,
     pub(super) handoffs: Arc<Handoffs>,
-    tickets: Arc<TicketLog>,
+    pub(super) tickets: Arc<TicketLog>,
     pub(crate) gateways: Arc<Gateways>,
     pub(crate) history: Arc<HealthHistory>,
 }
@@ -52,7 +52,7 @@ impl Monitor {
             Arc::new(Handoffs::new(shards, counts.clone(), endings.clone(), callers.clone(), tickets.clone()));
         let instance = super::counting::endings::hash(&[shards.node_name().as_bytes(), &counts.now_ms().to_be_bytes()]);
         let facts = Arc::new(Mutex::new(Table::new(&shards.node_name(), instance)));
-        let history = Arc::new(HealthHistory::new(shards, counts.clone(), facts.clone()));
+        let history = Arc::new(HealthHistory::new(shards, counts.clone(), facts.clone(), tickets.clone()));
         let gateways = Arc::new(Gateways::new(shards, env, counts.clone()));
         let monitor = Self {
             gateways,
@@ -108,6 +108,7 @@ impl HealthObserver for Monitor {
     }
 
     fn answer(&self, request: HealthRequest) -> HealthReply {
+        let tickets = self.tickets.find(&request);
         self.counts.openers.receive(request.openers);
         request.endings.iter().for_each(|ending| self.counts.count_ending(ending));
         self.callers.receive(request.callers);
@@ -127,7 +128,7 @@ impl HealthObserver for Monitor {
                 .then(|| self.facts.lock().newer_than(&request.known_facts, self.counts.now_ms())),
             history: request.period.into_iter().flat_map(|it| self.history.by_node(it)).map(Into::into).collect(),
             gateways: request.gateways.map(|theirs| self.gateways.exchange(theirs)),
-            tickets: self.tickets.find(&request.ticket, &request.account),
+            tickets,
         }
     }
 }

@@ -66,7 +66,7 @@ impl pb::pairing_server::Pairing for PairingService {
         let claim = origin.claim;
         let open = async {
             let result = self.opener.open(request.into_inner(), observed, origin).await;
-            result.iter().for_each(|(reply, _)| call.announce_opener(&reply.ticket));
+            result.iter().for_each(|(reply, _)| call.opened(reply));
             self.pairing_reply(call.finish(result))
         };
         self.admission.with_credit(claim, Box::pin(open)).await

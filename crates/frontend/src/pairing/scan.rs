@@ -117,7 +117,7 @@ impl Scanner {
         let Some(session) = found.sessions.iter().find(|s| s.id == approver) else {
             return Err(Box::pin(self.proofs.not_live_failure(home, &signed, METHOD_SCAN, &input.arguments())).await);
         };
-        call.set_approver(home, &session.device);
+        call.set_approver(home, approver, &session.device);
         // The ticket's leader verifies the proof. An earlier refusal describes the account, so it is checked here.
         let refuse =
             |failure| match self.proofs.is_valid(&session.device_key, METHOD_SCAN, &signed.proof, &input.arguments()) {

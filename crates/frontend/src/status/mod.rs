@@ -149,6 +149,10 @@ impl pb::inspection_server::Inspection for InspectionService {
         let account = convert::account_id(&request.into_inner().account, "account").map_err(Failure::from)?;
         Ok(Response::new(self.lookups.pairings(&account).await?))
     }
+
+    async fn find_pairings(&self, request: Request<pb::FindPairingsRequest>) -> RpcResult<pb::FindPairingsReply> {
+        Ok(Response::new(self.lookups.find(request.get_ref()).await?))
+    }
 }
 
 impl InspectionService {

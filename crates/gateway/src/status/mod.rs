@@ -116,7 +116,7 @@ impl Summary {
             "linking": name(reply.linking()),
             "history": name(reply.history()),
             "sessions": name(reply.sessions()),
-            "journeys": self.journeys().into_iter().map(|(journey, state)| (journey.name(), json!(state))).collect::<Value>(),
+            "journeys": Value::from_iter(self.journeys().into_iter().map(|(it, state)| (it.name(), json!(state)))),
             "resolved_ms": Some(reply.resolved_ms).filter(|ms| *ms > 0),
             "incidents": incidents.collect::<Value>(),
             "incident_updates": updates.collect::<Value>(),

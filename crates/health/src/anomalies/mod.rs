@@ -21,9 +21,8 @@ pub(crate) const GAIN_MIN: f64 = 14.0;
 
 /// An anomaly, with what the record of its fault needs.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
-pub struct Finding {
-    pub anomaly: Anomaly,
+pub(crate) struct Finding {
+    pub(crate) anomaly: Anomaly,
     /// The sum of its losses. `first_ms` is the estimated start of the fault.
     pub(crate) losses: Loss,
     pub(crate) differences: Vec<Difference>,
@@ -39,8 +38,8 @@ impl From<Anomaly> for Finding {
 }
 
 /// Finds the anomalies of the present from `windows`, shortest first. A long window shows a small fault, and a shorter
-/// one shows that a fault has begun or ended.
-pub fn find(windows: &[&Analysis]) -> Vec<Finding> {
+/// one shows that a fault has begun or ended. What `is_explained` is left out, so that it does not add to a new fault.
+pub(crate) fn find(windows: &[&Analysis], is_explained: impl Fn(&Finding) -> bool) -> Vec<Finding> {
     let mut found = Vec::<Finding>::new();
     let Some(longest) = windows.last() else { return found };
     for (index, window) in windows.iter().enumerate() {
@@ -50,7 +49,16 @@ pub fn find(windows: &[&Analysis]) -> Vec<Finding> {
         }
         let shorter = &windows[..index];
         let mut findings = streaks::find(window, longest);
-        findings.extend(rates::find(window, shorter));
+        // Only the successes of others show that a group is to blame.
+        let is_of_all = |it: &Finding| {
+            let is_alike = |streak: &Finding| {
+                (streak.anomaly.step, &streak.anomaly.reason) == (it.anomaly.step, &it.anomaly.reason)
+            };
+            findings.iter().any(is_alike) && longest.snapshot.last_success_ms(it.anomaly.step) < it.losses.first_ms
+        };
+        let mut rates = rates::find(window, shorter);
+        rates.retain(|it| !it.anomaly.is_named() || !is_of_all(it));
+        findings.extend(rates);
         findings.extend(sign_outs::find(window, shorter));
         if index + 1 == windows.len() {
             findings.extend(unscanned::find(&window.snapshot));
@@ -60,7 +68,9 @@ pub fn find(windows: &[&Analysis]) -> Vec<Finding> {
             finding.anomaly.window_seconds = window_seconds;
             finding.anomaly.first_seen_ms = window.snapshot.taken_at_ms;
             finding.anomaly.last_seen_ms = window.snapshot.taken_at_ms;
-            add(&mut found, finding);
+            if !is_explained(&finding) {
+                add(&mut found, finding);
+            }
         }
     }
     found.sort_by_key(|finding| (finding.anomaly.outcome, std::cmp::Reverse(finding.anomaly.count)));

@@ -11,7 +11,7 @@ use crate::analysis::regression::SERVICE_PENALTY;
 use crate::analysis::sample::Sample;
 use crate::analysis::{Analysis, Model, poisson_gain};
 use crate::faults::{Difference, Severity};
-use crate::limits::{ANSWER_DEADLINE_MS, WINDOW_SECONDS_DEFAULT};
+use crate::limits::ANSWER_DEADLINE_MS;
 use crate::outcome::{Outcome, sum};
 use crate::snapshot::{Anomaly, Snapshot};
 use crate::steps::{GatewayRefusal, Loss, Step};
@@ -42,7 +42,7 @@ pub(super) fn find(window: &Analysis, shorter: &[&Analysis]) -> Vec<Finding> {
 fn of_model(window: &Analysis, model: &Model, shorter: &[&Analysis]) -> Vec<Finding> {
     let all = Group::default();
     let is_current =
-        |model: &Model, group: &Group| is_unusual(window, model, group) && !window.has_ended(model, group, shorter);
+        |model: &Model, group: &Group| is_unusual(model, group) && !window.has_ended(model, group, shorter);
     let suspects = || model.regression.faults().map(|fault| fault.group);
     let groups: Vec<_> = suspects().chain([all]).filter(|group| is_current(model, group)).collect();
     if !groups.is_empty() {
@@ -75,7 +75,7 @@ fn is_inside(model: &Model, group: &Group, key: &Group) -> bool {
     }
 }
 
-fn is_unusual(window: &Analysis, model: &Model, group: &Group) -> bool {
+fn is_unusual(model: &Model, group: &Group) -> bool {
     let is_service = *group == Group::default();
     let is_inside = |key: &Group| is_inside(model, group, key);
     let excess = model.excess(group, is_inside);
@@ -87,11 +87,7 @@ fn is_unusual(window: &Analysis, model: &Model, group: &Group) -> bool {
         (false, true) => UNFAMILIAR_EXCESS_MIN.min(model.normal_rate_max),
         (false, false) => UNFAMILIAR_EXCESS_MIN,
     };
-    let gain_min = match is_service {
-        true if !model.knows_usual && window.snapshot.window_seconds >= WINDOW_SECONDS_DEFAULT => SERVICE_PENALTY,
-        true => SERVICE_GAIN_MIN,
-        false => GAIN_MIN,
-    };
+    let gain_min = if is_service { SERVICE_GAIN_MIN } else { GAIN_MIN };
     model.sample.tally(is_inside).failures.round() >= COUNT_MIN
         && excess.rate >= excess_min
         && model.regression.gain(group) >= gain_min

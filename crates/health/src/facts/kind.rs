@@ -19,7 +19,9 @@ pub(super) enum Proof {
 }
 
 macro_rules! kinds {
-    ($($variant:ident $name:literal, $proof:ident, $severity:ident, $journeys:expr, $cause:literal, $advice:literal;)*) => {
+    ($(
+        $variant:ident $name:literal, $proof:ident, $severity:ident, $journeys:expr, $cause:literal, $advice:literal;
+    )*) => {
         /// Of two facts with the same severity, the earlier kind is the likelier root cause.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum FactKind {

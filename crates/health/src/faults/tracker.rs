@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use super::{Fault, FaultState, Severity};
 use crate::analysis::Analysis;
 use crate::analysis::group::cause_of;
-use crate::anomalies::Finding;
+use crate::anomalies::{Finding, find};
 use crate::diagnosis::Cause;
 use crate::limits::{
     ANSWER_DEADLINE_MS, FAULT_QUIET_MS, OPEN_FAULTS_MAX, RETRY_GRACE_MS, SYMPTOMS_MAX, WINDOW_SECONDS_MAX,
@@ -24,10 +24,11 @@ const RECOVERY_GAIN_MIN: f64 = 6.0;
 const RESOLVED_MS: u64 = 60_000;
 const ENDED_KEPT_MS: u64 = 1_000 * WINDOW_SECONDS_MAX as u64;
 
-/// Applies the `findings` in the present's `windows` to the records, except for those that `facts` explain.
-pub fn update(faults: &mut Vec<Fault>, facts: &[Fault], windows: &[&Analysis], findings: &[Finding], now_ms: u64) {
-    let mut findings: Vec<_> =
-        findings.iter().filter(|it| !faults.iter().chain(facts).any(|fault| is_echo(fault, it, now_ms))).collect();
+/// Applies the anomalies in the present's `windows` to the records, and returns them. Those that `facts` or earlier
+/// faults explain are left out.
+pub fn update(faults: &mut Vec<Fault>, facts: &[Fault], windows: &[&Analysis], now_ms: u64) -> Vec<Anomaly> {
+    let mut findings = find(windows, |it| faults.iter().chain(facts).any(|fault| is_echo(fault, it, now_ms)));
+    let anomalies = findings.iter().map(|finding| finding.anomaly.clone()).collect();
     findings.sort_by_key(|finding| Reverse((rank(&finding.anomaly), finding.anomaly.count)));
     for finding in &findings {
         let open = faults.iter().enumerate().filter(|(_, fault)| fault.is_open());
@@ -54,6 +55,7 @@ pub fn update(faults: &mut Vec<Fault>, facts: &[Fault], windows: &[&Analysis], f
     }
     faults.iter_mut().filter(|fault| fault.is_open()).for_each(|fault| advance(fault, windows, now_ms));
     faults.retain(|fault| fault.is_open() || now_ms.abs_diff(fault.last_seen_ms) < ENDED_KEPT_MS);
+    anomalies
 }
 
 /// How well an anomaly serves as the cause of its fault.
@@ -72,12 +74,13 @@ fn is_echo(fault: &Fault, finding: &Finding, now_ms: u64) -> bool {
         0
     });
     let window_ms = 1_000 * u64::from(finding.window_seconds + finding.window_seconds / 10 + 10);
-    let is_in_window = now_ms.saturating_sub(window_ms) < until_ms && finding.losses.first_ms <= until_ms;
+    let is_in_window = now_ms.saturating_sub(window_ms) < until_ms;
     if fault.is_fact() {
         let is_of_servers = matches!(cause_of(&new.dimension).0, Cause::Server | Cause::Region);
         let is_proven = fault.kind().is_some_and(|kind| !kind.yields_to_users());
         let breaks = fault.journeys.contains(&Journey::of(new.step)) && new.step != Step::SignOut;
-        return is_in_window && is_proven && breaks && (is_of_servers || fault.severity == Severity::Outage);
+        let began_with_it = is_in_window && finding.losses.first_ms <= until_ms;
+        return began_with_it && is_proven && breaks && (is_of_servers || fault.severity == Severity::Outage);
     }
     let is_known = |symptom: &Anomaly| symptom.is_same(new) || symptom.names(new) || new.names(symptom);
     let is_same =
@@ -123,6 +126,10 @@ fn add_finding(fault: &mut Fault, finding: &Finding, now_ms: u64) {
     fault.severity = fault.severity.max(anomaly.severity);
     fault.window_seconds = fault.window_seconds.min(*window_seconds);
     count_users(fault, finding);
+    // What a window still has of a fault that is over may by chance be of one group.
+    if fault.state != FaultState::Active {
+        return;
+    }
     let is_cause =
         add_symptom(&mut fault.symptoms, Anomaly { first_seen_ms: now_ms, last_seen_ms: now_ms, ..anomaly.clone() });
     if anomaly.severity > Severity::Notice && !fault.journeys.contains(&Journey::of(anomaly.step)) {

@@ -33,7 +33,9 @@ macro_rules! reasons {
             pub fn from_name(name: &str) -> Option<Self> {
                 match name {
                     $($name => Some(Self::$variant),)*
-                    _ => Reason::from_name(name).map(Self::Refused).or(GatewayRefusal::from_name(name).map(Self::Gateway)),
+                    _ => Reason::from_name(name)
+                        .map(Self::Refused)
+                        .or(GatewayRefusal::from_name(name).map(Self::Gateway)),
                 }
             }
         }

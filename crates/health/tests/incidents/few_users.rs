@@ -48,13 +48,23 @@ fn an_outage_without_a_fact_is_noticed_and_so_is_its_end() {
                 let during = states(&mut site, 240, |it| it.lose_if(true, step, reason));
                 assert!(during[7..].iter().all(|state| *state >= Degraded), "{reason} {users_per_minute}: {during:?}");
                 let after = states(&mut site, 600, |_| {});
-                assert!(after[5..].iter().all(|state| *state <= Recovering), "{reason} {users_per_minute}: {after:?}");
+                assert!(
+                    after[5..].iter().all(|state| *state <= Recovering),
+                    "{reason} {users_per_minute}: {after:?} {:?}",
+                    site.faults
+                );
                 assert!(
                     after[12..].iter().all(|state| *state == Operational),
                     "{reason} {users_per_minute}: {after:?}"
                 );
             }
-            assert_eq!(site.faults.len(), 2, "{:?}", site.causes());
+            // More than 128 users are an estimate.
+            let users = if users_per_minute == 4 { 16..=16 } else { 300..=500 };
+            assert!(
+                site.faults.len() == 2 && site.faults.iter().all(|it| users.contains(&it.users)),
+                "{:?}",
+                site.faults
+            );
         }
     }
 }
@@ -70,9 +80,11 @@ fn a_failed_probe_does_not_overrule_users_who_succeed() {
 
 #[test]
 fn eight_hours_of_a_small_service_have_no_fault() {
-    let mut site = site(0, 4);
+    let habit = |it: &mut User| it.lose_if(it.luck < 0.05, Step::Scan, "TICKET_EXPIRED");
+    let mut site = Site::with_habit(0, habit);
+    site.users_per_minute = 4;
     for _ in 0..24 {
-        site.run(1_200, |it| it.lose_if(it.luck < 0.05, Step::Scan, "TICKET_EXPIRED"));
-        assert_eq!(site.causes(), [""; 0]);
+        site.run(1_200, habit);
+        assert!(site.faults.is_empty(), "{:?}", site.faults);
     }
 }

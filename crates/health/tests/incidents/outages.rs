@@ -252,7 +252,7 @@ fn nodes_agree_on_one_record_and_one_that_is_cut_off_cannot_end_it() {
     rival.id = "later".into();
     rival.detected_ms += 1_000;
     site.run(150, CRAWL);
-    faults::update(&mut cut_off, &[], &[], &[], site.now_ms);
+    faults::update(&mut cut_off, &[], &[], site.now_ms);
     assert!(!cut_off[0].is_open());
     for copies in [[&rival, &cut_off[0], &site.faults[0]], [&site.faults[0], &cut_off[0], &rival]] {
         let mut merged = Vec::new();
@@ -260,7 +260,7 @@ fn nodes_agree_on_one_record_and_one_that_is_cut_off_cannot_end_it() {
         assert_eq!(merged, site.faults);
     }
     // A clock that was a day fast has been corrected.
-    faults::update(&mut site.faults, &[], &[], &[], site.now_ms - 86_400_000);
+    faults::update(&mut site.faults, &[], &[], site.now_ms - 86_400_000);
     assert!(faults::open_worst_first(&site.faults).is_empty());
 }
 

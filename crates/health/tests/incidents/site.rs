@@ -1,14 +1,14 @@
 //! One node's health, from single users' steps to the records of faults and the public message.
 
 use kindred_health::analysis::Analysis;
-use kindred_health::anomalies::find;
+
 use kindred_health::diagnosis::{Diagnosis, Report, diagnose_client};
 use kindred_health::facts::{Fact, Table};
 use kindred_health::faults::{self, Fault};
 use kindred_health::history::History;
 use kindred_health::limits::{ANSWER_DEADLINE_MS, RECENT_WINDOWS};
 use kindred_health::recorder::{Deadlines, Recorder};
-use kindred_health::snapshot::Snapshot;
+use kindred_health::snapshot::{Baseline, Snapshot};
 use kindred_health::sources;
 use kindred_health::steps::{Attempt, Labels, LossReason, Step, StepResult};
 use kindred_health::summary::Summary;
@@ -55,6 +55,8 @@ pub struct Site {
     /// What is known to be wrong now.
     pub present: Vec<Fact>,
     facts: Table,
+    /// After the time at which it expires. A node also computes it the less often, the more it covers.
+    baseline: (u64, Baseline),
     answers: Deadlines<[u8; 16], (Labels, StepResult, Attempt)>,
     /// Each public message that differs from the one before it.
     pub messages: Vec<String>,
@@ -80,6 +82,7 @@ impl Site {
             faults,
             present,
             facts,
+            baseline: Default::default(),
             answers,
             messages,
         };
@@ -195,10 +198,9 @@ impl Site {
     }
 
     pub fn windows(&self) -> [Analysis; 4] {
-        let baseline = self.history.baseline("a", self.now_ms, Default::default());
         RECENT_WINDOWS.map(|seconds| {
             let counts = self.recorder.windows().snapshot(self.now_ms, seconds);
-            Analysis::new(Snapshot { taken_at_ms: self.now_ms, baseline: baseline.clone(), ..counts })
+            Analysis::new(Snapshot { taken_at_ms: self.now_ms, baseline: self.baseline.1.clone(), ..counts })
         })
     }
 
@@ -206,9 +208,13 @@ impl Site {
         for minute in self.recorder.take_changed_minutes() {
             self.history.save("a", &self.recorder.windows().minute(minute));
         }
+        if self.now_ms >= self.baseline.0 {
+            let baseline = self.history.baseline("a", self.now_ms, Default::default());
+            self.baseline = (self.now_ms + 10 * baseline.seconds, baseline);
+        }
         let windows = self.windows();
         let facts = self.facts.faults(0, self.now_ms);
-        faults::update(&mut self.faults, &facts, &windows.each_ref(), &find(&windows.each_ref()), self.now_ms);
+        faults::update(&mut self.faults, &facts, &windows.each_ref(), self.now_ms);
         let open = self.faults.iter().chain(&facts).filter(|it| it.is_open());
         open.for_each(|it| self.recorder.record_fault(self.now_ms, it));
         self.messages.push(self.summary().message);

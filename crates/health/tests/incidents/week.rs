@@ -3,7 +3,7 @@
 use std::f64::consts::TAU;
 
 use kindred_health::analysis::Analysis;
-use kindred_health::anomalies::find;
+
 use kindred_health::faults::{self, Fault as Record};
 use kindred_health::history::History;
 use kindred_health::outcome::Outcome;
@@ -21,6 +21,9 @@ const DAY: u64 = 1_440;
 /// The mean of a day. The night has a quarter of the afternoon's traffic.
 const SCANS_PER_MINUTE: f64 = 100.0;
 const ACTIVE_SESSIONS: f64 = 20_000.0;
+/// The companions, which are equally common, with the share of their links that fails.
+const APPS: [(&str, &str, f64); 4] =
+    [("web", "5.1.0", 0.015), ("web", "5.2.0", 0.015), ("macos", "1.3.0", 0.015), ("windows", "2.0.0", 0.06)];
 const NEW_PHONE: (&str, &str) = ("ios", "8.2.0");
 
 #[derive(Clone)]
@@ -41,12 +44,10 @@ struct Symptom {
 
 /// Of the scans 30 % are abandoned, and `windows` always fails four times as often as the other platforms.
 fn world(minute: u64, new_share: f64) -> World {
-    let apps =
-        [("web", "5.1.0", 0.015), ("web", "5.2.0", 0.015), ("macos", "1.3.0", 0.015), ("windows", "2.0.0", 0.06)];
     let phones = [(("ios", "8.1.0"), 0.4 * (1.0 - new_share)), (("android", "7.4.0"), 0.6 * (1.0 - new_share))];
     let mut groups = Vec::new();
     for (region, offset) in [("amsterdam", 0), ("boston", 6 * 60)] {
-        for (platform, version, background) in apps {
+        for (platform, version, background) in APPS {
             let phones = phones.into_iter().chain([(NEW_PHONE, new_share)]).filter(|(_, share)| *share > 0.0);
             groups.extend(phones.map(|(phone, share)| Group {
                 region,
@@ -78,11 +79,9 @@ fn record_sessions(recorder: &mut Recorder, rng: &mut StdRng, minute: u64, sympt
     let unlinked = "USER_UNLINKED_FROM_PRIMARY";
     // The release takes an hour to unlink its users' companions.
     let by_release = symptom.filter(|it| it.outcome == Outcome::SignedOut).map_or(0.0, |it| it.share / 60.0);
-    for (reason, actor, per_minute) in [
-        ("SELF_LOGOUT", ("web", "5.2.0"), 0.000_5),
-        (unlinked, ("android", "7.4.0"), 0.000_2),
-        (unlinked, NEW_PHONE, by_release),
-    ] {
+    let logouts = APPS.map(|(platform, version, _)| ("SELF_LOGOUT", (platform, version), 0.000_125));
+    let unlinks = [(unlinked, ("android", "7.4.0"), 0.000_2), (unlinked, NEW_PHONE, by_release)];
+    for (reason, actor, per_minute) in logouts.into_iter().chain(unlinks) {
         for _ in 0..binomial(rng, active, per_minute) {
             let attempt = Attempt::new(&[sources::account(rng.random()), sources::address(rng.random())], &[]);
             recorder.record(
@@ -127,7 +126,7 @@ impl Cluster {
             Analysis::new(Snapshot { baseline: self.baseline.clone(), ..windows.snapshot(now_ms, seconds) })
         });
         let windows = windows.each_ref();
-        faults::update(&mut self.records, &[], &windows, &find(&windows), now_ms);
+        faults::update(&mut self.records, &[], &windows, now_ms);
         &self.records
     }
 }

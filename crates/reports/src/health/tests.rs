@@ -37,7 +37,13 @@ fn the_headline_claims_only_what_the_snapshot_shows() {
     let links = |succeeded, lost| json!([group(json!({}), "link", succeeded, lost)]);
     let ended = fault("Links fail", "outage", "ended");
     let both = json!({"faults": [ended, fault("History is slow", "warning", "active")]});
-    let during = |cause: &str, severity: &str, started_ms: u64| json!({"cause": cause, "severity": severity, "journeys": ["linking"], "started_ms": started_ms, "last_seen_ms": started_ms + 90_000});
+    let during = |cause: &str, severity: &str, started_ms: u64| {
+        let end_ms = started_ms + 90_000;
+        json!({
+            "cause": cause, "severity": severity, "journeys": ["linking"], "started_ms": started_ms,
+            "last_seen_ms": end_ms,
+        })
+    };
     let two = json!({"faults": [during("First", "warning", 60_000), during("Second", "outage", 450_000)]});
     for (fields, scope, expected) in [
         (json!({"groups": links(9, 0)}), Scope::Present, "There are too few users"),

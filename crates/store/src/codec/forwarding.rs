@@ -115,7 +115,7 @@ struct_codec! {
     ExportPage = ExportAnswer { bundles, deleted, too_large, moved, revoked, last }
     (AccountId, u64) = RevokedId(account, wall_ms)
     Vec<Bundle> = DeletedAccounts(bundles)
-    AccountSummary = ListedAccount { id, sessions, companions, is_locked, is_moving }
+    AccountSummary = ListedAccount { id, name, sessions, companions, is_locked, is_moving }
     (u64, RevocationBatch) = RevokedEntry(log_index, revoked)
     HandoffsAnswer = HandoffsAnswer { account, handoffs, is_read_only, committed_ms }
 

@@ -171,6 +171,7 @@ fn answers() -> Vec<Answer> {
     let code = CodeAnswer { ticket, requester, age_ms: 2, ttl_ms: 3, state: CodeState::Held };
     let accounts = [(true, false), (false, true)].map(|(is_locked, is_moving)| AccountSummary {
         id: account_id(),
+        name: "Ann".into(),
         sessions: 3,
         companions: 2,
         is_locked,

@@ -7,6 +7,7 @@ use kindred_core::id::ShardId;
 use kindred_core::state_machine::events::Event;
 
 use crate::app::App;
+use crate::pb::session::v1::Device;
 use crate::pb::status::v1::{Baseline, FactLogs, Fault, GatewayStanding, Segment, Snapshot, TicketRefusal};
 
 /// Maximum size of a [`HealthRequest`] or [`HealthReply`].
@@ -65,6 +66,12 @@ pub struct HealthRequest {
     /// The sequence number of each fact log that the sender has, by its instance.
     #[prost(btree_map = "fixed64, uint64", tag = "13")]
     pub known_facts: BTreeMap<u64, u64>,
+    /// Asks for the notes of the typed code with this digest; empty for none.
+    #[prost(bytes = "vec", tag = "14")]
+    pub code: Vec<u8>,
+    /// Asks for the refusals that are nearest to this time in ms since the Unix epoch; 0 for none.
+    #[prost(uint64, tag = "15")]
+    pub around_ms: u64,
     /// What the sender knows of gateways. It asks for the same of the receiver.
     #[prost(message, optional, tag = "20")]
     pub gateways: Option<GatewayNotes>,
@@ -142,7 +149,7 @@ pub struct CallerNote {
     pub labels: String,
 }
 
-/// What a node remembers of a ticket beyond its record. Every field but the first may be empty.
+/// What a node remembers of a ticket beyond its record. Every field may be empty. Those of refusals are also stored.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct TicketNote {
     #[prost(bytes = "vec", tag = "1")]
@@ -163,6 +170,15 @@ pub struct TicketNote {
     /// Time of the latest change, in ms since the Unix epoch.
     #[prost(uint64, tag = "7")]
     pub wall_ms: u64,
+    /// The digest of the code that the refused call had.
+    #[prost(bytes = "vec", tag = "8")]
+    pub code: Vec<u8>,
+    /// The session that made the refused call, if it belongs to `account`.
+    #[prost(bytes = "vec", tag = "9")]
+    pub refused_session: Vec<u8>,
+    /// The companion.
+    #[prost(message, optional, tag = "10")]
+    pub device: Option<Device>,
 }
 
 /// The candidate or the control of one stage of a rollout.

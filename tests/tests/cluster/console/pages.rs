@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use kindred_client::Qr;
+use kindred_core::code::Code;
 use kindred_core::model::{Device, Requester};
 use kindred_tests::run_test;
 use kindred_tests::users::{PendingTicket, device_info};
 
 use super::{Console, PAGES};
-use crate::support::{ctl, start_with_users};
+use crate::support::{ctl, restart_all, start_with_users, wait_for};
 
 const HOSTILE: &str = "<img src=x>\"'\u{202e}\u{1b}";
 const ESCAPED: &str = "&#60;img src=x&#62;&#34;&#39;[U+202E][U+001B]";
@@ -20,6 +21,44 @@ fn encode(text: &str) -> String {
 #[track_caller]
 fn assert_inert(page: &str) {
     assert!(!page.contains("<img src=x") && !page.contains(['\u{202e}', '\u{1b}']), "{page}");
+}
+
+#[tokio::test]
+async fn support_finds_a_user_by_a_name_a_code_or_a_time_also_after_a_restart() {
+    run_test(async {
+        let (mut cluster, client, users) = start_with_users().await;
+        let console = Console::start(&cluster).await;
+        let mut phone = users.register(&client, "user-4711", "amsterdam").await.unwrap();
+        ctl(&cluster, &["account", "user-4711", "set-name", "Émilie Dupont"]).await.unwrap().unwrap();
+        for text in ["émilie", "DUPONT", "4711", "user-"] {
+            console.wait_shows(&format!("/account?id={}", encode(text)), &["./account?id=user-4711", "Émilie"]).await;
+        }
+        let listed = ctl(&cluster, &["account", "list", "--search", "dupont"]).await.unwrap().unwrap();
+        assert_eq!(listed["accounts"].as_array().unwrap().len(), 1, "{listed}");
+        let short = format!("/account?id=user-4711&session={}{}", &phone.session.to_string()[..8], encode("…"));
+        console.wait_shows(&short, &["This session has not ended", "As of 20"]).await;
+
+        let requester = Requester { device: device_info("Library computer"), location: String::new() };
+        let opened = client.open_code_without_account(&users.new_device(), &requester, users.request_id()).await;
+        let by_code = format!("/ticket?id={}", opened.unwrap().code.to_lowercase());
+        console.wait_shows(&by_code, &["Library computer", "Waiting to be scanned"]).await;
+
+        let mistyped = Code::parse("BCDF-GHJK").unwrap();
+        client.scan_code(&mut phone, &mistyped, users.request_id()).await.unwrap_err();
+        for target in ["/ticket?id=bcdf+ghjk", "/ticket?id=an+hour+ago", "/account?id=user-4711"] {
+            console.wait_shows(target, &["The scan was refused", "user-4711"]).await;
+        }
+        wait_for("the refusal to be stored", async || {
+            let is_stored = cluster.nodes.iter().any(|node| node.dir.join("data/health/refusals").exists());
+            is_stored.then_some(()).ok_or_else(String::new)
+        })
+        .await;
+        cluster.kill_all();
+        restart_all(&mut cluster).await;
+        let found = ctl(&cluster, &["pairings", "--code", "BCDF-GHJK"]).await.unwrap().unwrap();
+        assert_eq!(found["tickets"][0]["account"], "user-4711", "{found}");
+    })
+    .await;
 }
 
 #[tokio::test]

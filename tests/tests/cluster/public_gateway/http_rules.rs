@@ -70,6 +70,7 @@ async fn only_device_methods_are_reachable_even_if_the_node_allows_everything() 
             session.v1.Session/ValidateStream pairing.v1.Pairing/ApproveStream testing.v1.Points/List \
             status.v1.Status/GetHealth status.v1.Status/GetTicket account.v1.Logins/SetName \
             status.v1.Inspection/GetHistory status.v1.Inspection/GetPairings status.v1.Inspection/PostNotice \
+            status.v1.Inspection/FindPairings \
             status.v1.Gateways/ListGateways status.v1.Gateways/ReportGateway \
             account.v1.Account/GetCluster/../Lock account.v1.Account/%4Cock account.v1.Account/GetCluster/ \
             account.v1.Account/Lock?/kindred.account.v1.Account/GetCluster account.v1.account/getcluster"

@@ -1,3 +1,4 @@
 //! Pairing health and diagnosis.
 
 mod health;
+mod truth;

@@ -20,6 +20,7 @@ pub struct Selection {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AccountSummary {
     pub id: AccountId,
+    pub name: String,
     /// Live sessions, including the primary.
     pub sessions: u32,
     pub companions: u32,
@@ -43,6 +44,7 @@ impl From<&Account> for AccountSummary {
         let count = |sessions: usize| u32::try_from(sessions).unwrap_or(u32::MAX);
         Self {
             id: account.id.clone(),
+            name: account.name.clone(),
             sessions: count(account.sessions.len()),
             companions: count(account.sessions.iter().filter(|session| session.role == Role::Companion).count()),
             is_locked: account.locked_at_ms.is_some(),

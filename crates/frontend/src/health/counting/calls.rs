@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kindred_admission::AddressPrefix;
 use kindred_core::crypto::canonical::REF_LEN;
-use kindred_core::id::{AccountId, PublicKey, RegionIndex, RequestId, Slot, TicketId};
+use kindred_core::id::{AccountId, PublicKey, RegionIndex, RequestId, SessionId, Slot, TicketId};
 use kindred_core::model::{Device, Ticket, TicketState};
 use kindred_core::state_machine::query::{Answer, Query};
 
@@ -16,6 +16,7 @@ use kindred_wire::pb::pairing::v1 as pb;
 use kindred_wire::pb::session::v1::DeviceProof;
 use kindred_wire::reason::Reason;
 use kindred_wire::routing::health::Origin;
+use kindred_wire::routing::health::TicketNote;
 use kindred_wire::shards::Shards;
 use kindred_wire::status::Failure;
 
@@ -25,6 +26,7 @@ use super::counts::{origin, ticket_origin};
 use super::endings::{Deferred, Endings, Refusal, account_attempt, device_attempt, ending, invalid_attempt};
 use super::ticket_reads::{is_remote, local_ticket, read_local};
 use crate::health::monitor::Monitor;
+use crate::health::ticket_log::code_digest;
 
 /// What is kept of a request, which has not been validated.
 pub(in crate::health) enum Call {
@@ -41,12 +43,43 @@ pub(in crate::health) struct Step {
     caller: Caller,
     /// As the caller stated it, until the account has been read.
     home: Option<RegionIndex>,
+    /// The caller, once the account is known to have that session.
+    session: Option<SessionId>,
+    /// The digest of a typed code.
+    code: Vec<u8>,
 }
 
 impl Step {
     fn new(stage: Stage, proof: Option<&DeviceProof>, ticket: &[u8], caller: Caller) -> Self {
         let account = proof.map(|proof| proof.account.clone()).unwrap_or_default();
-        Self { stage, account, ticket: TicketId::from_slice(ticket), caller, home: None }
+        Self {
+            stage,
+            account,
+            ticket: TicketId::from_slice(ticket),
+            caller,
+            home: None,
+            session: None,
+            code: Vec::new(),
+        }
+    }
+
+    /// What support is told of the refusal of this call. `None` if any stranger could have caused it.
+    fn note(&self, ticket: Option<&Ticket>, scanner: Option<SessionId>, reason: Reason) -> Option<TicketNote> {
+        let session = self.session.or(scanner);
+        let is_waiting = ticket.is_some_and(|ticket| !ticket.state.is_terminal() || reason == Reason::TicketExpired);
+        let is_worth_keeping =
+            self.session.is_some() || (is_waiting && (session.is_some() || reason != Reason::ProofInvalid));
+        let account = AccountId::new(&self.account).filter(|_| is_worth_keeping)?;
+        Some(TicketNote {
+            ticket: self.ticket.map(|id| id.0.into()).unwrap_or_default(),
+            account: account.as_bytes().into(),
+            approver: scanner.map(|id| id.0.into()).unwrap_or_default(),
+            app: self.caller.app.clone(),
+            code: self.code.clone(),
+            refused_session: session.map(|id| id.0.into()).unwrap_or_default(),
+            device: ticket.map(|ticket| kindred_wire::convert::device(&ticket.requester.device)),
+            ..TicketNote::default()
+        })
     }
 }
 
@@ -91,7 +124,7 @@ impl TrackedCall {
         let id = request.reference.get(..TicketId::LEN).filter(|_| request.reference.len() == REF_LEN);
         let home = monitor.shards.upgrade().and_then(|shards| shards.map().region(&request.home_region));
         let step = Step::new(Stage::Scan, request.proof.as_ref(), id.unwrap_or_default(), caller);
-        Self::start(monitor, Call::Step(Step { home, ..step }))
+        Self::start(monitor, Call::Step(Step { home, code: code_digest(&request.code), ..step }))
     }
 
     pub(crate) fn approve(monitor: &Arc<Monitor>, request: &pb::ApproveTicketRequest, caller: Caller) -> Self {
@@ -104,11 +137,12 @@ impl TrackedCall {
         Self { monitor: monitor.clone(), call: Some(call), started_ms: monitor.counts.now_ms() }
     }
 
-    /// Sends the companion's labels to the node that counts the later steps of its ticket.
-    pub(crate) fn announce_opener(&self, ticket: &[u8]) {
+    /// Sends the companion's labels to the node that counts the later steps of its ticket, and notes its code.
+    pub(crate) fn opened(&self, reply: &pb::OpenTicketReply) {
         if let (Some(Call::Open { labels, .. }), Some(id), Some(shards)) =
-            (&self.call, TicketId::from_slice(ticket), self.monitor.shards.upgrade())
+            (&self.call, TicketId::from_slice(&reply.ticket), self.monitor.shards.upgrade())
         {
+            self.monitor.tickets.note_code(id, &reply.code);
             let opener = Caller { labels: labels.clone(), app: None, address: None };
             self.monitor.counts.openers.announce(id.0, opener, &[shards.map().ticket(&id)]);
         }
@@ -122,9 +156,9 @@ impl TrackedCall {
     }
 
     /// Names the scanning account's home, and the app that its session was linked with. The caller's own is newer.
-    pub(crate) fn set_approver(&mut self, home: RegionIndex, linked_as: &Device) {
+    pub(crate) fn set_approver(&mut self, home: RegionIndex, session: SessionId, linked_as: &Device) {
         if let Some(Call::Step(step)) = &mut self.call {
-            step.home = Some(home);
+            (step.home, step.session) = (Some(home), Some(session));
             step.caller.app.get_or_insert_with(|| linked_as.into());
         }
     }
@@ -140,7 +174,7 @@ impl TrackedCall {
                     self.monitor.counts.count(&origin, &[(steps::Step::Open, StepResult::Took(ms))]);
                 }
             }
-            (Some(Call::Step(Step { stage: Stage::Scan, account, ticket: Some(id), caller, home })), Ok(_)) => {
+            (Some(Call::Step(Step { stage: Stage::Scan, account, ticket: Some(id), caller, home, .. })), Ok(_)) => {
                 let Some(map) = self.monitor.shards.upgrade().map(|shards| shards.map()) else { return result };
                 let own = home.zip(AccountId::new(&account)).and_then(|(home, account)| map.account(home, &account));
                 self.monitor.callers.announce(id.0, caller, &[map.ticket(&id), own]);
@@ -249,9 +283,8 @@ fn step_refusal(
     if scan.is_some_and(|scan| scan.account.as_bytes() != account) {
         return None;
     }
-    if let Some(ticket) = ticket.filter(|ticket| !ticket.state.is_terminal() || failure.reason == Reason::TicketExpired)
-    {
-        endings.tickets.note_refusal(ticket.id, account, stage, failure.reason);
+    if let Some(note) = step.note(ticket, scan.map(|scan| scan.approver), failure.reason) {
+        endings.tickets.note_refusal(note, stage, failure.reason);
     }
     let map = shards.map();
     let (attempt, origin, stage, shard) = match ticket {

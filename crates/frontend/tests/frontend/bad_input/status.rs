@@ -18,6 +18,10 @@ pub fn request(fixture: &Fixture, name: &str, case: Case) -> Vec<u8> {
             pb::GetHistoryRequest { window_seconds, until_ms: 0 }.encode_to_vec()
         }
         "GetPairings" => pb::GetPairingsRequest { account: target_account(fixture, case) }.encode_to_vec(),
+        "FindPairings" => {
+            let code = "BCDF-GHJK".repeat(if case == Case::Oversized { 4 } else { 1 });
+            pb::FindPairingsRequest { code, around_ms: 0 }.encode_to_vec()
+        }
         "ListGateways" => pb::ListGatewaysRequest {}.encode_to_vec(),
         "ReportGateway" => {
             let name = "g".repeat(if case == Case::Oversized { 65 } else { 8 });

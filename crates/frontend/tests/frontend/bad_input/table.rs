@@ -913,6 +913,16 @@ pub const TABLE: &[Row] = &[
         own: &[(C::WrongLength, ACCOUNT_IDS), (C::WrongRegion, NO_REGION), (C::UnknownRegion, NO_REGION)],
     },
     Row {
+        method: "kindred.status.v1.Inspection/FindPairings",
+        shared: &[OPERATOR, CLUSTER_WIDE],
+        own: &[
+            (C::Empty, Field("code")),
+            (C::Oversized, Field("code")),
+            (C::WrongLength, NotApplicable("it has no bytes fields")),
+            (C::Deadline, NotApplicable("it queries no shard for an unknown code")),
+        ],
+    },
+    Row {
         method: "kindred.status.v1.Inspection/PostNotice",
         shared: &[OPERATOR, CLUSTER_WIDE],
         own: &[

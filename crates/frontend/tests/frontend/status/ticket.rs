@@ -2,7 +2,7 @@
 
 use kindred_core::id::TicketId;
 use kindred_core::limits::QR_TICKET_TTL_MS;
-use kindred_wire::pb::status::v1::GetTicketReply;
+use kindred_wire::pb::status::v1::{FindPairingsRequest, GetTicketReply};
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::ShardError;
 
@@ -60,6 +60,31 @@ async fn both_lookups_show_a_refused_approval_and_who_scanned_an_expired_ticket(
         assert_eq!((&reply.account[..], &reply.approver[..]), (phone.account.as_bytes(), phone.session.as_bytes()));
         assert_eq!(cluster.client(&[OPS]).pairings(&phone.account).await.unwrap().tickets, [reply]);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_scan_is_found_the_next_day_by_its_account_ticket_and_time() {
+    let (cluster, mut phone) = Cluster::with_account("west").await;
+    let operator = cluster.client(&[OPS]);
+    let companion = Companion::new(&cluster).await;
+    let ticket = companion.qr.ticket().unwrap();
+    let mut reference = companion.qr.reference;
+    *reference.last_mut().unwrap() ^= 1;
+    let reason = refusal_reason(cluster.no_retry("north").scan(&mut phone, &reference, cluster.request()).await);
+    pass(&cluster, 5_000).await;
+    let refusal = check(&cluster, &ticket, "OPEN", reason.name()).await.last_refusal.unwrap();
+
+    cluster.advance(30 * 3_600_000);
+    let reply = check(&cluster, &ticket, "NO_TICKET", reason.name()).await;
+    assert_eq!((&reply.approver[..], reply.last_refusal.as_ref()), (phone.session.as_bytes(), Some(&refusal)));
+    assert!([&reply.device, &reply.approver_device].iter().all(|it| !it.as_ref().unwrap().display_name.is_empty()));
+    let around = FindPairingsRequest { around_ms: refusal.wall_ms + 600_000, code: String::new() };
+    let by_time = operator.find_pairings(around).await.unwrap().tickets;
+    let by_account = operator.pairings(&phone.account).await.unwrap().tickets;
+    assert_eq!([by_time, by_account], [[reply.clone()], [reply]]);
+
+    cluster.advance(19 * 3_600_000);
+    assert_eq!(operator.pairings(&phone.account).await.unwrap().tickets, []);
 }
 
 #[tokio::test(start_paused = true)]

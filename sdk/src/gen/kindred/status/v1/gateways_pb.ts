@@ -6,6 +6,8 @@
 
 import type { GenEnum, GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { enumDesc, fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
+import type { FactLog } from "./facts_pb.js";
+import { file_kindred_status_v1_facts } from "./facts_pb.js";
 import type { UserGroup } from "./steps_pb.js";
 import { file_kindred_status_v1_steps } from "./steps_pb.js";
 import type { Message } from "@bufbuild/protobuf";
@@ -14,7 +16,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file kindred/status/v1/gateways.proto.
  */
 export const file_kindred_status_v1_gateways: GenFile = /*@__PURE__*/
-  fileDesc("CiBraW5kcmVkL3N0YXR1cy92MS9nYXRld2F5cy5wcm90bxIRa2luZHJlZC5zdGF0dXMudjEiiQEKFFJlcG9ydEdhdGV3YXlSZXF1ZXN0EjAKBnJlcG9ydBgBIAEoCzIgLmtpbmRyZWQuc3RhdHVzLnYxLkdhdGV3YXlSZXBvcnQSLAoGZ3JvdXBzGAIgAygLMhwua2luZHJlZC5zdGF0dXMudjEuVXNlckdyb3VwEhEKCWlzX3Jlc2VudBgDIAEoCCIlChJSZXBvcnRHYXRld2F5UmVwbHkSDwoHd2FsbF9tcxgBIAEoBCKGAwoNR2F0ZXdheVJlcG9ydBIMCgRuYW1lGAEgASgJEhAKCGluc3RhbmNlGAIgASgGEhAKCHNlcXVlbmNlGAMgASgEEg0KBWJhdGNoGAQgASgEEg8KB3JlbGVhc2UYBSABKAkSDgoGcmVnaW9uGAYgASgJEhIKCnN0YXJ0ZWRfbXMYByABKAQSEgoKc3RvcHBlZF9tcxgIIAEoBBIRCgl1cHRpbWVfbXMYCSABKAQSFwoPY2xvY2tfb2Zmc2V0X21zGAogASgSEhMKC2Nvbm5lY3Rpb25zGAsgASgEEjgKCHJlZnVzYWxzGAwgAygLMiYua2luZHJlZC5zdGF0dXMudjEuR2F0ZXdheVJlZnVzYWxDb3VudBI7CgxjZXJ0aWZpY2F0ZXMYDSADKAsyJS5raW5kcmVkLnN0YXR1cy52MS5HYXRld2F5Q2VydGlmaWNhdGUSMwoIc2V0dGluZ3MYDiADKAsyIS5raW5kcmVkLnN0YXR1cy52MS5HYXRld2F5U2V0dGluZyJUChNHYXRld2F5UmVmdXNhbENvdW50Eg4KBnJlYXNvbhgBIAEoCRINCgVjb3VudBgCIAEoBBIOCgZhZ2VfbXMYAyABKAQSDgoGbGF0ZXN0GAQgASgJIk4KEkdhdGV3YXlDZXJ0aWZpY2F0ZRIPCgdwdXJwb3NlGAEgASgJEhIKCmV4cGlyZXNfbXMYAiABKAQSEwoLaXNfZXhwaXJpbmcYAyABKAgiLQoOR2F0ZXdheVNldHRpbmcSDAoEbmFtZRgBIAEoCRINCgV2YWx1ZRgCIAEoCSIVChNMaXN0R2F0ZXdheXNSZXF1ZXN0IuEBChFMaXN0R2F0ZXdheXNSZXBseRI0CghnYXRld2F5cxgBIAMoCzIiLmtpbmRyZWQuc3RhdHVzLnYxLkdhdGV3YXlTdGFuZGluZxJbChVub2RlX2Nsb2NrX29mZnNldHNfbXMYAiADKAsyPC5raW5kcmVkLnN0YXR1cy52MS5MaXN0R2F0ZXdheXNSZXBseS5Ob2RlQ2xvY2tPZmZzZXRzTXNFbnRyeRo5ChdOb2RlQ2xvY2tPZmZzZXRzTXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKBI6AjgBIqkBCg9HYXRld2F5U3RhbmRpbmcSMAoGcmVwb3J0GAEgASgLMiAua2luZHJlZC5zdGF0dXMudjEuR2F0ZXdheVJlcG9ydBIMCgRub2RlGAIgASgJEhEKCXNpbGVudF9tcxgDIAEoBBIuCgVzdGF0ZRgEIAEoDjIfLmtpbmRyZWQuc3RhdHVzLnYxLkdhdGV3YXlTdGF0ZRITCgtkaWZmZXJlbmNlcxgFIAMoCSp7CgxHYXRld2F5U3RhdGUSHQoZR0FURVdBWV9TVEFURV9VTlNQRUNJRklFRBAAEhYKEkdBVEVXQVlfU1RBVEVfTElWRRABEhkKFUdBVEVXQVlfU1RBVEVfU1RPUFBFRBACEhkKFUdBVEVXQVlfU1RBVEVfTUlTU0lORxADMskBCghHYXRld2F5cxJfCg1SZXBvcnRHYXRld2F5Eicua2luZHJlZC5zdGF0dXMudjEuUmVwb3J0R2F0ZXdheVJlcXVlc3QaJS5raW5kcmVkLnN0YXR1cy52MS5SZXBvcnRHYXRld2F5UmVwbHkSXAoMTGlzdEdhdGV3YXlzEiYua2luZHJlZC5zdGF0dXMudjEuTGlzdEdhdGV3YXlzUmVxdWVzdBokLmtpbmRyZWQuc3RhdHVzLnYxLkxpc3RHYXRld2F5c1JlcGx5QmIKFGlvLmtpbmRyZWQuc3RhdHVzLnYxQg1HYXRld2F5c1Byb3RvUAFaOWV4YW1wbGUuaW52YWxpZC9raW5kcmVkL2dlbi9nby9raW5kcmVkL3N0YXR1cy92MTtzdGF0dXN2MWIGcHJvdG8z", [file_kindred_status_v1_steps]);
+  fileDesc("CiBraW5kcmVkL3N0YXR1cy92MS9nYXRld2F5cy5wcm90bxIRa2luZHJlZC5zdGF0dXMudjEitAEKFFJlcG9ydEdhdGV3YXlSZXF1ZXN0EjAKBnJlcG9ydBgBIAEoCzIgLmtpbmRyZWQuc3RhdHVzLnYxLkdhdGV3YXlSZXBvcnQSLAoGZ3JvdXBzGAIgAygLMhwua2luZHJlZC5zdGF0dXMudjEuVXNlckdyb3VwEhEKCWlzX3Jlc2VudBgDIAEoCBIpCgVmYWN0cxgEIAEoCzIaLmtpbmRyZWQuc3RhdHVzLnYxLkZhY3RMb2ciNwoSUmVwb3J0R2F0ZXdheVJlcGx5Eg8KB3dhbGxfbXMYASABKAQSEAoIZ2F0ZXdheXMYAiABKA0ihgMKDUdhdGV3YXlSZXBvcnQSDAoEbmFtZRgBIAEoCRIQCghpbnN0YW5jZRgCIAEoBhIQCghzZXF1ZW5jZRgDIAEoBBINCgViYXRjaBgEIAEoBBIPCgdyZWxlYXNlGAUgASgJEg4KBnJlZ2lvbhgGIAEoCRISCgpzdGFydGVkX21zGAcgASgEEhIKCnN0b3BwZWRfbXMYCCABKAQSEQoJdXB0aW1lX21zGAkgASgEEhcKD2Nsb2NrX29mZnNldF9tcxgKIAEoEhITCgtjb25uZWN0aW9ucxgLIAEoBBI4CghyZWZ1c2FscxgMIAMoCzImLmtpbmRyZWQuc3RhdHVzLnYxLkdhdGV3YXlSZWZ1c2FsQ291bnQSOwoMY2VydGlmaWNhdGVzGA0gAygLMiUua2luZHJlZC5zdGF0dXMudjEuR2F0ZXdheUNlcnRpZmljYXRlEjMKCHNldHRpbmdzGA4gAygLMiEua2luZHJlZC5zdGF0dXMudjEuR2F0ZXdheVNldHRpbmciVAoTR2F0ZXdheVJlZnVzYWxDb3VudBIOCgZyZWFzb24YASABKAkSDQoFY291bnQYAiABKAQSDgoGYWdlX21zGAMgASgEEg4KBmxhdGVzdBgEIAEoCSJOChJHYXRld2F5Q2VydGlmaWNhdGUSDwoHcHVycG9zZRgBIAEoCRISCgpleHBpcmVzX21zGAIgASgEEhMKC2lzX2V4cGlyaW5nGAMgASgIIi0KDkdhdGV3YXlTZXR0aW5nEgwKBG5hbWUYASABKAkSDQoFdmFsdWUYAiABKAkiFQoTTGlzdEdhdGV3YXlzUmVxdWVzdCLhAQoRTGlzdEdhdGV3YXlzUmVwbHkSNAoIZ2F0ZXdheXMYASADKAsyIi5raW5kcmVkLnN0YXR1cy52MS5HYXRld2F5U3RhbmRpbmcSWwoVbm9kZV9jbG9ja19vZmZzZXRzX21zGAIgAygLMjwua2luZHJlZC5zdGF0dXMudjEuTGlzdEdhdGV3YXlzUmVwbHkuTm9kZUNsb2NrT2Zmc2V0c01zRW50cnkaOQoXTm9kZUNsb2NrT2Zmc2V0c01zRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgSOgI4ASKpAQoPR2F0ZXdheVN0YW5kaW5nEjAKBnJlcG9ydBgBIAEoCzIgLmtpbmRyZWQuc3RhdHVzLnYxLkdhdGV3YXlSZXBvcnQSDAoEbm9kZRgCIAEoCRIRCglzaWxlbnRfbXMYAyABKAQSLgoFc3RhdGUYBCABKA4yHy5raW5kcmVkLnN0YXR1cy52MS5HYXRld2F5U3RhdGUSEwoLZGlmZmVyZW5jZXMYBSADKAkqewoMR2F0ZXdheVN0YXRlEh0KGUdBVEVXQVlfU1RBVEVfVU5TUEVDSUZJRUQQABIWChJHQVRFV0FZX1NUQVRFX0xJVkUQARIZChVHQVRFV0FZX1NUQVRFX1NUT1BQRUQQAhIZChVHQVRFV0FZX1NUQVRFX01JU1NJTkcQAzLJAQoIR2F0ZXdheXMSXwoNUmVwb3J0R2F0ZXdheRInLmtpbmRyZWQuc3RhdHVzLnYxLlJlcG9ydEdhdGV3YXlSZXF1ZXN0GiUua2luZHJlZC5zdGF0dXMudjEuUmVwb3J0R2F0ZXdheVJlcGx5ElwKDExpc3RHYXRld2F5cxImLmtpbmRyZWQuc3RhdHVzLnYxLkxpc3RHYXRld2F5c1JlcXVlc3QaJC5raW5kcmVkLnN0YXR1cy52MS5MaXN0R2F0ZXdheXNSZXBseUJiChRpby5raW5kcmVkLnN0YXR1cy52MUINR2F0ZXdheXNQcm90b1ABWjlleGFtcGxlLmludmFsaWQva2luZHJlZC9nZW4vZ28va2luZHJlZC9zdGF0dXMvdjE7c3RhdHVzdjFiBnByb3RvMw", [file_kindred_status_v1_facts, file_kindred_status_v1_steps]);
 
 /**
  * Request for ReportGateway.
@@ -42,6 +44,13 @@ export type ReportGatewayRequest = Message<"kindred.status.v1.ReportGatewayReque
    * @generated from field: bool is_resent = 3;
    */
   isResent: boolean;
+
+  /**
+   * What the caller knows to be wrong, in at most 12 KiB. Its `until_ms` is the present on the caller's clock.
+   *
+   * @generated from field: kindred.status.v1.FactLog facts = 4;
+   */
+  facts?: FactLog | undefined;
 };
 
 /**
@@ -63,6 +72,13 @@ export type ReportGatewayReply = Message<"kindred.status.v1.ReportGatewayReply">
    * @generated from field: uint64 wall_ms = 1;
    */
   wallMs: bigint;
+
+  /**
+   * The live gateways that the node knows.
+   *
+   * @generated from field: uint32 gateways = 2;
+   */
+  gateways: number;
 };
 
 /**
@@ -395,7 +411,7 @@ export enum GatewayState {
   UNSPECIFIED = 0,
 
   /**
-   * It has reported in the last 30 s.
+   * It has reported in the last 10 s.
    *
    * @generated from enum value: GATEWAY_STATE_LIVE = 1;
    */
@@ -429,7 +445,8 @@ export const GatewayStateSchema: GenEnum<GatewayState> = /*@__PURE__*/
  */
 export const Gateways: GenService<{
   /**
-   * Reports a gateway's state and counts. A gateway calls it when it starts, every 5 s, and when it stops.
+   * Reports a gateway's state and counts. A gateway calls it when it starts, every 3 s, and when it stops.
+   * A probe sends only `facts`.
    *
    * @generated from rpc kindred.status.v1.Gateways.ReportGateway
    */

@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file kindred/status/v1/inspection.proto.
  */
 export const file_kindred_status_v1_inspection: GenFile = /*@__PURE__*/
-  fileDesc("CiJraW5kcmVkL3N0YXR1cy92MS9pbnNwZWN0aW9uLnByb3RvEhFraW5kcmVkLnN0YXR1cy52MSI9ChFHZXRIaXN0b3J5UmVxdWVzdBIWCg53aW5kb3dfc2Vjb25kcxgBIAEoDRIQCgh1bnRpbF9tcxgCIAEoBCJACg9HZXRIaXN0b3J5UmVwbHkSLQoIc25hcHNob3QYASABKAsyGy5raW5kcmVkLnN0YXR1cy52MS5TbmFwc2hvdCIlChJHZXRQYWlyaW5nc1JlcXVlc3QSDwoHYWNjb3VudBgBIAEoDCJ7ChBHZXRQYWlyaW5nc1JlcGx5EjIKB3RpY2tldHMYASADKAsyIS5raW5kcmVkLnN0YXR1cy52MS5HZXRUaWNrZXRSZXBseRIzCghoYW5kb2ZmcxgCIAMoCzIhLmtpbmRyZWQuc3RhdHVzLnYxLkhhbmRvZmZTdW1tYXJ5Mr8BCgpJbnNwZWN0aW9uElYKCkdldEhpc3RvcnkSJC5raW5kcmVkLnN0YXR1cy52MS5HZXRIaXN0b3J5UmVxdWVzdBoiLmtpbmRyZWQuc3RhdHVzLnYxLkdldEhpc3RvcnlSZXBseRJZCgtHZXRQYWlyaW5ncxIlLmtpbmRyZWQuc3RhdHVzLnYxLkdldFBhaXJpbmdzUmVxdWVzdBojLmtpbmRyZWQuc3RhdHVzLnYxLkdldFBhaXJpbmdzUmVwbHlCZAoUaW8ua2luZHJlZC5zdGF0dXMudjFCD0luc3BlY3Rpb25Qcm90b1ABWjlleGFtcGxlLmludmFsaWQva2luZHJlZC9nZW4vZ28va2luZHJlZC9zdGF0dXMvdjE7c3RhdHVzdjFiBnByb3RvMw", [file_kindred_status_v1_status]);
+  fileDesc("CiJraW5kcmVkL3N0YXR1cy92MS9pbnNwZWN0aW9uLnByb3RvEhFraW5kcmVkLnN0YXR1cy52MSI9ChFHZXRIaXN0b3J5UmVxdWVzdBIWCg53aW5kb3dfc2Vjb25kcxgBIAEoDRIQCgh1bnRpbF9tcxgCIAEoBCJACg9HZXRIaXN0b3J5UmVwbHkSLQoIc25hcHNob3QYASABKAsyGy5raW5kcmVkLnN0YXR1cy52MS5TbmFwc2hvdCIlChJHZXRQYWlyaW5nc1JlcXVlc3QSDwoHYWNjb3VudBgBIAEoDCJ7ChBHZXRQYWlyaW5nc1JlcGx5EjIKB3RpY2tldHMYASADKAsyIS5raW5kcmVkLnN0YXR1cy52MS5HZXRUaWNrZXRSZXBseRIzCghoYW5kb2ZmcxgCIAMoCzIhLmtpbmRyZWQuc3RhdHVzLnYxLkhhbmRvZmZTdW1tYXJ5IjYKE0ZpbmRQYWlyaW5nc1JlcXVlc3QSDAoEY29kZRgBIAEoCRIRCglhcm91bmRfbXMYAiABKAQiRwoRRmluZFBhaXJpbmdzUmVwbHkSMgoHdGlja2V0cxgBIAMoCzIhLmtpbmRyZWQuc3RhdHVzLnYxLkdldFRpY2tldFJlcGx5IiQKEVBvc3ROb3RpY2VSZXF1ZXN0Eg8KB21lc3NhZ2UYASABKAkiEQoPUG9zdE5vdGljZVJlcGx5MvUCCgpJbnNwZWN0aW9uElYKCkdldEhpc3RvcnkSJC5raW5kcmVkLnN0YXR1cy52MS5HZXRIaXN0b3J5UmVxdWVzdBoiLmtpbmRyZWQuc3RhdHVzLnYxLkdldEhpc3RvcnlSZXBseRJZCgtHZXRQYWlyaW5ncxIlLmtpbmRyZWQuc3RhdHVzLnYxLkdldFBhaXJpbmdzUmVxdWVzdBojLmtpbmRyZWQuc3RhdHVzLnYxLkdldFBhaXJpbmdzUmVwbHkSXAoMRmluZFBhaXJpbmdzEiYua2luZHJlZC5zdGF0dXMudjEuRmluZFBhaXJpbmdzUmVxdWVzdBokLmtpbmRyZWQuc3RhdHVzLnYxLkZpbmRQYWlyaW5nc1JlcGx5ElYKClBvc3ROb3RpY2USJC5raW5kcmVkLnN0YXR1cy52MS5Qb3N0Tm90aWNlUmVxdWVzdBoiLmtpbmRyZWQuc3RhdHVzLnYxLlBvc3ROb3RpY2VSZXBseUJkChRpby5raW5kcmVkLnN0YXR1cy52MUIPSW5zcGVjdGlvblByb3RvUAFaOWV4YW1wbGUuaW52YWxpZC9raW5kcmVkL2dlbi9nby9raW5kcmVkL3N0YXR1cy92MTtzdGF0dXN2MWIGcHJvdG8z", [file_kindred_status_v1_status]);
 
 /**
  * Request for GetHistory. The period is widened to whole minutes, or to quarters of an hour where it is older than two
@@ -52,7 +52,7 @@ export const GetHistoryRequestSchema: GenMessage<GetHistoryRequest> = /*@__PURE_
  */
 export type GetHistoryReply = Message<"kindred.status.v1.GetHistoryReply"> & {
   /**
-   * The counts, without latencies. `nodes_reporting` has the nodes that answered or whose copies were found.
+   * The counts. `nodes_reporting` has the nodes that answered or whose copies were found.
    *
    * @generated from field: kindred.status.v1.Snapshot snapshot = 1;
    */
@@ -116,6 +116,91 @@ export const GetPairingsReplySchema: GenMessage<GetPairingsReply> = /*@__PURE__*
   messageDesc(file_kindred_status_v1_inspection, 3);
 
 /**
+ * Request for FindPairings. Exactly one field is set.
+ *
+ * @generated from message kindred.status.v1.FindPairingsRequest
+ */
+export type FindPairingsRequest = Message<"kindred.status.v1.FindPairingsRequest"> & {
+  /**
+   * A code that a device showed or that a user typed, such as BCDF-GHJK.
+   *
+   * @generated from field: string code = 1;
+   */
+  code: string;
+
+  /**
+   * Finds the refused scans and approvals that are nearest to this time, in ms since the Unix epoch.
+   *
+   * @generated from field: uint64 around_ms = 2;
+   */
+  aroundMs: bigint;
+};
+
+/**
+ * Describes the message kindred.status.v1.FindPairingsRequest.
+ * Use `create(FindPairingsRequestSchema)` to create a new message.
+ */
+export const FindPairingsRequestSchema: GenMessage<FindPairingsRequest> = /*@__PURE__*/
+  messageDesc(file_kindred_status_v1_inspection, 4);
+
+/**
+ * Reply to FindPairings.
+ *
+ * @generated from message kindred.status.v1.FindPairingsReply
+ */
+export type FindPairingsReply = Message<"kindred.status.v1.FindPairingsReply"> & {
+  /**
+   * Up to 16 tickets, as GetTicket returns them: the newest first, or the nearest to `around_ms`.
+   *
+   * @generated from field: repeated kindred.status.v1.GetTicketReply tickets = 1;
+   */
+  tickets: GetTicketReply[];
+};
+
+/**
+ * Describes the message kindred.status.v1.FindPairingsReply.
+ * Use `create(FindPairingsReplySchema)` to create a new message.
+ */
+export const FindPairingsReplySchema: GenMessage<FindPairingsReply> = /*@__PURE__*/
+  messageDesc(file_kindred_status_v1_inspection, 5);
+
+/**
+ * Request for PostNotice.
+ *
+ * @generated from message kindred.status.v1.PostNoticeRequest
+ */
+export type PostNoticeRequest = Message<"kindred.status.v1.PostNoticeRequest"> & {
+  /**
+   * One line of 1 to 256 bytes. It replaces an earlier notice.
+   *
+   * @generated from field: string message = 1;
+   */
+  message: string;
+};
+
+/**
+ * Describes the message kindred.status.v1.PostNoticeRequest.
+ * Use `create(PostNoticeRequestSchema)` to create a new message.
+ */
+export const PostNoticeRequestSchema: GenMessage<PostNoticeRequest> = /*@__PURE__*/
+  messageDesc(file_kindred_status_v1_inspection, 6);
+
+/**
+ * Reply to PostNotice.
+ *
+ * @generated from message kindred.status.v1.PostNoticeReply
+ */
+export type PostNoticeReply = Message<"kindred.status.v1.PostNoticeReply"> & {
+};
+
+/**
+ * Describes the message kindred.status.v1.PostNoticeReply.
+ * Use `create(PostNoticeReplySchema)` to create a new message.
+ */
+export const PostNoticeReplySchema: GenMessage<PostNoticeReply> = /*@__PURE__*/
+  messageDesc(file_kindred_status_v1_inspection, 7);
+
+/**
  * Operators only.
  *
  * @generated from service kindred.status.v1.Inspection
@@ -140,6 +225,26 @@ export const Inspection: GenService<{
     methodKind: "unary";
     input: typeof GetPairingsRequestSchema;
     output: typeof GetPairingsReplySchema;
+  },
+  /**
+   * Finds pairings without an account: by a typed code, or by the time of a refusal. It works without a quorum.
+   *
+   * @generated from rpc kindred.status.v1.Inspection.FindPairings
+   */
+  findPairings: {
+    methodKind: "unary";
+    input: typeof FindPairingsRequestSchema;
+    output: typeof FindPairingsReplySchema;
+  },
+  /**
+   * Shows users a message until the faults that are open now have ended. Unlike an incident, it needs no quorum.
+   *
+   * @generated from rpc kindred.status.v1.Inspection.PostNotice
+   */
+  postNotice: {
+    methodKind: "unary";
+    input: typeof PostNoticeRequestSchema;
+    output: typeof PostNoticeReplySchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_kindred_status_v1_inspection, 0);

@@ -18,7 +18,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file kindred/status/v1/status.proto.
  */
 export const file_kindred_status_v1_status: GenFile = /*@__PURE__*/
-  fileDesc("Ch5raW5kcmVkL3N0YXR1cy92MS9zdGF0dXMucHJvdG8SEWtpbmRyZWQuc3RhdHVzLnYxIioKEEdldEhlYWx0aFJlcXVlc3QSFgoOd2luZG93X3NlY29uZHMYASABKA0iPwoOR2V0SGVhbHRoUmVwbHkSLQoIc25hcHNob3QYASABKAsyGy5raW5kcmVkLnN0YXR1cy52MS5TbmFwc2hvdCKFCAoIU25hcHNob3QSEwoLdGFrZW5fYXRfbXMYASABKAQSFgoOd2luZG93X3NlY29uZHMYAiABKA0SFwoPbm9kZXNfcmVwb3J0aW5nGAMgAygJEhUKDW5vZGVzX21pc3NpbmcYBCADKAkSLAoIc2VnbWVudHMYBSADKAsyGi5raW5kcmVkLnN0YXR1cy52MS5TZWdtZW50EjwKCXNpZ25fb3V0cxgGIAMoCzIpLmtpbmRyZWQuc3RhdHVzLnYxLlNuYXBzaG90LlNpZ25PdXRzRW50cnkSKwoGc2VyaWVzGAcgAygLMhsua2luZHJlZC5zdGF0dXMudjEuSW50ZXJ2YWwSNAoJaW5jaWRlbnRzGAggAygLMiEua2luZHJlZC5zdGF0dXMudjEuSW5jaWRlbnROb3RpY2USGwoTdW5hdmFpbGFibGVfcmVnaW9ucxgJIAMoCRI1ChFhcHByb3Zlcl9zZWdtZW50cxgKIAMoCzIaLmtpbmRyZWQuc3RhdHVzLnYxLlNlZ21lbnQSMQoIc2Vzc2lvbnMYCyADKAsyHy5raW5kcmVkLnN0YXR1cy52MS5TZXNzaW9uQ291bnQSQgoMbGlua19zb3VyY2VzGAwgAygLMiwua2luZHJlZC5zdGF0dXMudjEuU25hcHNob3QuTGlua1NvdXJjZXNFbnRyeRItCghiYXNlbGluZRgNIAEoCzIbLmtpbmRyZWQuc3RhdHVzLnYxLkJhc2VsaW5lEi0KCWFub21hbGllcxgOIAMoCzIaLmtpbmRyZWQuc3RhdHVzLnYxLkFub21hbHkSOwoQb3BlcmF0b3JfYWN0aW9ucxgPIAMoCzIhLmtpbmRyZWQuc3RhdHVzLnYxLk9wZXJhdG9yQWN0aW9uEiwKBmdyb3VwcxgQIAMoCzIcLmtpbmRyZWQuc3RhdHVzLnYxLlVzZXJHcm91cBIyCgxsYWJlbF90b3RhbHMYESADKAsyHC5raW5kcmVkLnN0YXR1cy52MS5Vc2VyR3JvdXASFAoMY291bnRzX3N0ZXBzGBIgASgIEigKBmZhdWx0cxgTIAMoCzIYLmtpbmRyZWQuc3RhdHVzLnYxLkZhdWx0EioKB21hcmtlcnMYFCADKAsyGS5raW5kcmVkLnN0YXR1cy52MS5NYXJrZXISNAoLc3RlcF9zZXJpZXMYFSADKAsyHy5raW5kcmVkLnN0YXR1cy52MS5TdGVwSW50ZXJ2YWwaLwoNU2lnbk91dHNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAQ6AjgBGjIKEExpbmtTb3VyY2VzRW50cnkSCwoDa2V5GAEgASgHEg0KBXZhbHVlGAIgASgEOgI4ASLVAgoHQW5vbWFseRIrCgdvdXRjb21lGAEgASgOMhoua2luZHJlZC5zdGF0dXMudjEuT3V0Y29tZRIRCglkaW1lbnNpb24YAiABKAkSDQoFdmFsdWUYAyABKAkSEAoIcGxhdGZvcm0YBCABKAkSDgoGcmVhc29uGAUgASgJEg0KBWNvdW50GAYgASgEEg0KBXRvdGFsGAcgASgEEhAKCGV4cGVjdGVkGAggASgEEhYKDndpbmRvd19zZWNvbmRzGAkgASgNEhUKDWZpcnN0X3NlZW5fbXMYCiABKAQSFAoMbGFzdF9zZWVuX21zGAsgASgEEiUKBHN0ZXAYDCABKA4yFy5raW5kcmVkLnN0YXR1cy52MS5TdGVwEi0KCHNldmVyaXR5GA0gASgOMhsua2luZHJlZC5zdGF0dXMudjEuU2V2ZXJpdHkSDgoGbGFiZWxzGA4gASgJIqgDCgVGYXVsdBIKCgJpZBgBIAEoCRIsCgVzdGF0ZRgCIAEoDjIdLmtpbmRyZWQuc3RhdHVzLnYxLkZhdWx0U3RhdGUSLQoIc2V2ZXJpdHkYAyABKA4yGy5raW5kcmVkLnN0YXR1cy52MS5TZXZlcml0eRISCgpzdGFydGVkX21zGAQgASgEEhMKC2RldGVjdGVkX21zGAUgASgEEhQKDGxhc3Rfc2Vlbl9tcxgGIAEoBBIQCghlbmRlZF9tcxgHIAEoBBINCgVjYXVzZRgIIAEoCRIRCgluZXh0X3N0ZXAYCSABKAkSDQoFdXNlcnMYCiABKAQSDwoHdGlja2V0cxgLIAMoCRIsCghzeW1wdG9tcxgMIAMoCzIaLmtpbmRyZWQuc3RhdHVzLnYxLkFub21hbHkSMgoLZGlmZmVyZW5jZXMYDSADKAsyHS5raW5kcmVkLnN0YXR1cy52MS5EaWZmZXJlbmNlEhMKC3VzZXJfaGFzaGVzGA4gAygHEhYKDndpbmRvd19zZWNvbmRzGA8gASgNEhQKDGxhc3RfbG9zc19tcxgQIAEoBCJgCgpEaWZmZXJlbmNlEhEKCWRpbWVuc2lvbhgBIAEoCRINCgV2YWx1ZRgCIAEoCRIYChBhZmZlY3RlZF9wZXJjZW50GAMgASgNEhYKDm90aGVyc19wZXJjZW50GAQgASgNIjoKBk1hcmtlchIPCgd3YWxsX21zGAEgASgEEg8KB3N1YmplY3QYAiABKAkSDgoGY2hhbmdlGAMgASgJIvMBCgxTZXNzaW9uQ291bnQSLgoFZXZlbnQYASABKA4yHy5raW5kcmVkLnN0YXR1cy52MS5TZXNzaW9uRXZlbnQSDgoGcmVhc29uGAIgASgJEhAKCHBsYXRmb3JtGAMgASgJEhMKC2FwcF92ZXJzaW9uGAQgASgJEg0KBWNvdW50GAUgASgEEj0KB3NvdXJjZXMYBiADKAsyLC5raW5kcmVkLnN0YXR1cy52MS5TZXNzaW9uQ291bnQuU291cmNlc0VudHJ5Gi4KDFNvdXJjZXNFbnRyeRILCgNrZXkYASABKAcSDQoFdmFsdWUYAiABKAQ6AjgBIpoCCghCYXNlbGluZRIPCgdzZWNvbmRzGAEgASgEEiwKCHNlZ21lbnRzGAIgAygLMhoua2luZHJlZC5zdGF0dXMudjEuU2VnbWVudBIxCghzZXNzaW9ucxgDIAMoCzIfLmtpbmRyZWQuc3RhdHVzLnYxLlNlc3Npb25Db3VudBI6ChFleHBlY3RlZF9yZW5ld2FscxgEIAMoCzIfLmtpbmRyZWQuc3RhdHVzLnYxLlNlc3Npb25Db3VudBIsCgZncm91cHMYBSADKAsyHC5raW5kcmVkLnN0YXR1cy52MS5Vc2VyR3JvdXASMgoMbGFiZWxfdG90YWxzGAYgAygLMhwua2luZHJlZC5zdGF0dXMudjEuVXNlckdyb3VwInMKDk9wZXJhdG9yQWN0aW9uEg8KB3dhbGxfbXMYASABKAQSEAoIb3BlcmF0b3IYAiABKAkSDgoGbWV0aG9kGAMgASgJEg4KBmRldGFpbBgEIAEoCRIPCgdvdXRjb21lGAUgASgJEg0KBWNvdW50GAYgASgEIroECgdTZWdtZW50Eg4KBnJlZ2lvbhgBIAEoCRIQCghwbGF0Zm9ybRgCIAEoCRITCgthcHBfdmVyc2lvbhgDIAEoCRIWCg5wb2xpY3lfdmVyc2lvbhgEIAEoBBIpCgZjb2hvcnQYBSABKA4yGS5raW5kcmVkLnN0YXR1cy52MS5Db2hvcnQSDgoGb3BlbmVkGAYgASgEEg8KB3NjYW5uZWQYByABKAQSEAoIYXBwcm92ZWQYCCABKAQSDgoGbGlua2VkGAkgASgEEhgKEGhpc3RvcnlfY29tcGxldGUYCiABKAQSMAoIZmFpbHVyZXMYCyADKAsyHi5raW5kcmVkLnN0YXR1cy52MS5SZWFzb25Db3VudBIwCghkZWNsaW5lZBgMIAMoCzIeLmtpbmRyZWQuc3RhdHVzLnYxLlJlYXNvbkNvdW50EjAKB2xhdGVuY3kYDSADKAsyHy5raW5kcmVkLnN0YXR1cy52MS5TdGFnZUxhdGVuY3kSEwoLaG9tZV9yZWdpb24YDiABKAkSGQoRYXBwcm92ZXJfcGxhdGZvcm0YDyABKAkSHAoUYXBwcm92ZXJfYXBwX3ZlcnNpb24YECABKAkSMgoKdW5maW5pc2hlZBgRIAMoCzIeLmtpbmRyZWQuc3RhdHVzLnYxLlJlYXNvbkNvdW50EhEKCXNjYW5zX2R1ZRgSIAEoBBIVCg1oaXN0b3J5X2JlZ3VuGBMgASgEEhYKDm9wZW5lZF9ieV9jb2RlGBQgASgEIsMBCgtSZWFzb25Db3VudBInCgVzdGFnZRgBIAEoDjIYLmtpbmRyZWQuc3RhdHVzLnYxLlN0YWdlEg4KBnJlYXNvbhgCIAEoCRINCgVjb3VudBgDIAEoBBI8Cgdzb3VyY2VzGAQgAygLMisua2luZHJlZC5zdGF0dXMudjEuUmVhc29uQ291bnQuU291cmNlc0VudHJ5Gi4KDFNvdXJjZXNFbnRyeRILCgNrZXkYASABKAcSDQoFdmFsdWUYAiABKAQ6AjgBIkgKDFN0YWdlTGF0ZW5jeRInCgVzdGFnZRgBIAEoDjIYLmtpbmRyZWQuc3RhdHVzLnYxLlN0YWdlEg8KB2J1Y2tldHMYAiADKAQiqAEKCEludGVydmFsEhMKC2FnZV9zZWNvbmRzGAEgASgNEg4KBm9wZW5lZBgCIAEoBBIOCgZsaW5rZWQYAyABKAQSDgoGZmFpbGVkGAQgASgEEhIKCnVuZmluaXNoZWQYBSABKAQSGAoQaGlzdG9yeV9jb21wbGV0ZRgGIAEoBBIWCg5oaXN0b3J5X2ZhaWxlZBgHIAEoBBIRCglzaWduX291dHMYCCABKAQiPQoOSW5jaWRlbnROb3RpY2USCgoCaWQYASABKAQSDgoGcmVnaW9uGAIgASgJEg8KB21lc3NhZ2UYAyABKAkiRAoOSW5jaWRlbnRVcGRhdGUSEAoIaW5jaWRlbnQYASABKAQSDwoHd2FsbF9tcxgCIAEoBBIPCgdtZXNzYWdlGAMgASgJIhMKEUdldFN1bW1hcnlSZXF1ZXN0IoADCg9HZXRTdW1tYXJ5UmVwbHkSLwoJY29uZGl0aW9uGAEgASgOMhwua2luZHJlZC5zdGF0dXMudjEuQ29uZGl0aW9uEg8KB21lc3NhZ2UYAiABKAkSNAoJaW5jaWRlbnRzGAMgAygLMiEua2luZHJlZC5zdGF0dXMudjEuSW5jaWRlbnROb3RpY2USEgoKaXNfcGFydGlhbBgEIAEoCBIWCg5zZXJ2ZXJfdGltZV9tcxgFIAEoBBItCgdsaW5raW5nGAYgASgOMhwua2luZHJlZC5zdGF0dXMudjEuQ29uZGl0aW9uEi0KB2hpc3RvcnkYByABKA4yHC5raW5kcmVkLnN0YXR1cy52MS5Db25kaXRpb24SLgoIc2Vzc2lvbnMYCCABKA4yHC5raW5kcmVkLnN0YXR1cy52MS5Db25kaXRpb24SOwoQaW5jaWRlbnRfdXBkYXRlcxgJIAMoCzIhLmtpbmRyZWQuc3RhdHVzLnYxLkluY2lkZW50VXBkYXRlIr8CCg9EaWFnbm9zZVJlcXVlc3QSJwoFc3RhZ2UYASABKA4yGC5raW5kcmVkLnN0YXR1cy52MS5TdGFnZRINCgVlcnJvchgCIAEoCRIOCgZyZWdpb24YAyABKAkSEAoIcGxhdGZvcm0YBCABKAkSEwoLYXBwX3ZlcnNpb24YBSABKAkSHAoPY2xvY2tfb2Zmc2V0X21zGAYgASgSSACIAQESGwoOcG9saWN5X3ZlcnNpb24YByABKARIAYgBARINCgVzY29wZRgIIAEoCRITCgtob21lX3JlZ2lvbhgJIAEoCRIZChFhcHByb3Zlcl9wbGF0Zm9ybRgKIAEoCRIcChRhcHByb3Zlcl9hcHBfdmVyc2lvbhgLIAEoCUISChBfY2xvY2tfb2Zmc2V0X21zQhEKD19wb2xpY3lfdmVyc2lvbiK6AgoNRGlhZ25vc2VSZXBseRInCgVjYXVzZRgBIAEoDjIYLmtpbmRyZWQuc3RhdHVzLnYxLkNhdXNlEg8KB3N1YmplY3QYAiABKAkSKQoGYWR2aWNlGAMgAygOMhkua2luZHJlZC5zdGF0dXMudjEuQWR2aWNlEg8KB21lc3NhZ2UYBCABKAkSLQoIZXZpZGVuY2UYBSADKAsyGy5raW5kcmVkLnN0YXR1cy52MS5FdmlkZW5jZRI0CglpbmNpZGVudHMYBiADKAsyIS5raW5kcmVkLnN0YXR1cy52MS5JbmNpZGVudE5vdGljZRISCgppc19wYXJ0aWFsGAcgASgIEg4KBmRldmljZRgIIAEoCRIqCgVzdGVwcxgJIAMoDjIbLmtpbmRyZWQuc3RhdHVzLnYxLlNhZmVTdGVwIo8BCghFdmlkZW5jZRIRCglkaW1lbnNpb24YASABKAkSDQoFdmFsdWUYAiABKAkSEAoIYXR0ZW1wdHMYAyABKAQSEAoIZmFpbHVyZXMYBCABKAQSFgoOb3RoZXJfYXR0ZW1wdHMYBSABKAQSFgoOb3RoZXJfZmFpbHVyZXMYBiABKAQSDQoFc2NvcmUYByABKAEiIgoQR2V0VGlja2V0UmVxdWVzdBIOCgZ0aWNrZXQYASABKAwi+wMKDkdldFRpY2tldFJlcGx5Eg0KBXN0YXRlGAEgASgJEhMKC2V4cGxhbmF0aW9uGAIgASgJEg4KBnJlZ2lvbhgDIAEoCRINCgVzaGFyZBgEIAEoDRIOCgZtZXRob2QYBSABKAkSKgoGZGV2aWNlGAYgASgLMhoua2luZHJlZC5zZXNzaW9uLnYxLkRldmljZRIQCghsb2NhdGlvbhgHIAEoCRIPCgdhY2NvdW50GAggASgMEg8KB3Nlc3Npb24YCSABKAwSDgoGYWdlX21zGAogASgEEg4KBnR0bF9tcxgLIAEoBBIWCg5wb2xpY3lfdmVyc2lvbhgMIAEoBBIpCgZjb2hvcnQYDSABKA4yGS5raW5kcmVkLnN0YXR1cy52MS5Db2hvcnQSEAoIaXNfc3RhbGUYDiABKAgSDgoGdGlja2V0GA8gASgMEhAKCGFwcHJvdmVyGBAgASgMEjMKD2FwcHJvdmVyX2RldmljZRgRIAEoCzIaLmtpbmRyZWQuc2Vzc2lvbi52MS5EZXZpY2USNgoMbGFzdF9yZWZ1c2FsGBIgASgLMiAua2luZHJlZC5zdGF0dXMudjEuVGlja2V0UmVmdXNhbBIyCgdoYW5kb2ZmGBMgASgLMiEua2luZHJlZC5zdGF0dXMudjEuSGFuZG9mZlN1bW1hcnkiWQoNVGlja2V0UmVmdXNhbBInCgVzdGFnZRgBIAEoDjIYLmtpbmRyZWQuc3RhdHVzLnYxLlN0YWdlEg4KBnJlYXNvbhgCIAEoCRIPCgd3YWxsX21zGAMgASgEImwKDkhhbmRvZmZTdW1tYXJ5EjEKBnN0YXR1cxgBIAEoCzIhLmtpbmRyZWQuaGFuZG9mZi52MS5IYW5kb2ZmU3RhdHVzEhIKCmlzX3N0YWxsZWQYAiABKAgSEwoLZXhwbGFuYXRpb24YAyABKAkqhwEKBVN0YWdlEhUKEVNUQUdFX1VOU1BFQ0lGSUVEEAASDgoKU1RBR0VfT1BFThABEg4KClNUQUdFX1NDQU4QAhIRCg1TVEFHRV9BUFBST1ZFEAMSDgoKU1RBR0VfTElOSxAEEhEKDVNUQUdFX0hJU1RPUlkQBRIRCg1TVEFHRV9TRVNTSU9OEAYqSgoGQ29ob3J0EhYKEkNPSE9SVF9VTlNQRUNJRklFRBAAEhQKEENPSE9SVF9DQU5ESURBVEUQARISCg5DT0hPUlRfQ09OVFJPTBACKsYCCgdPdXRjb21lEhcKE09VVENPTUVfVU5TUEVDSUZJRUQQABIXChNPVVRDT01FX0xJTktfRkFJTEVEEAESGwoXT1VUQ09NRV9TQ0FOX1VORklOSVNIRUQQAhISCg5PVVRDT01FX0RFTklFRBADEh0KGU9VVENPTUVfSEFORE9GRl9OT1RfQkVHVU4QBBIbChdPVVRDT01FX0hBTkRPRkZfU1RBTExFRBAFEhoKFk9VVENPTUVfSEFORE9GRl9GQUlMRUQQBhIbChdPVVRDT01FX0hBTkRPRkZfU0tJUFBFRBAHEhYKEk9VVENPTUVfU0lHTkVEX09VVBAIEhsKF09VVENPTUVfUkVORVdBTF9SRUZVU0VEEAkSGwoXT1VUQ09NRV9SRU5FV0FMX1NUT1BQRUQQChIRCg1PVVRDT01FX09USEVSEAsqZgoIU2V2ZXJpdHkSGAoUU0VWRVJJVFlfVU5TUEVDSUZJRUQQABIUChBTRVZFUklUWV9XQVJOSU5HEAESFQoRU0VWRVJJVFlfQ1JJVElDQUwQAhITCg9TRVZFUklUWV9PVVRBR0UQAypcCgpGYXVsdFN0YXRlEhsKF0ZBVUxUX1NUQVRFX1VOU1BFQ0lGSUVEEAASGgoWRkFVTFRfU1RBVEVfUkVDT1ZFUklORxABEhUKEUZBVUxUX1NUQVRFX0VOREVEEAIqbgoMU2Vzc2lvbkV2ZW50Eh0KGVNFU1NJT05fRVZFTlRfVU5TUEVDSUZJRUQQABIhCh1TRVNTSU9OX0VWRU5UX1JFTkVXQUxfUkVGVVNFRBABEhwKGFNFU1NJT05fRVZFTlRfU0lHTkVEX09VVBACKm8KCUNvbmRpdGlvbhIZChVDT05ESVRJT05fVU5TUEVDSUZJRUQQABIZChVDT05ESVRJT05fT1BFUkFUSU9OQUwQARIWChJDT05ESVRJT05fREVHUkFERUQQAhIUChBDT05ESVRJT05fT1VUQUdFEAMq7QEKBUNhdXNlEhUKEUNBVVNFX1VOU1BFQ0lGSUVEEAASFQoRQ0FVU0VfTE9DQUxfQ0xPQ0sQARIXChNDQVVTRV9MT0NBTF9ORVRXT1JLEAISFQoRQ0FVU0VfTE9DQUxfU1RBVEUQAxIVChFDQVVTRV9BUFBfVkVSU0lPThAEEhIKDkNBVVNFX1BMQVRGT1JNEAUSEAoMQ0FVU0VfUkVHSU9OEAYSEQoNQ0FVU0VfUk9MTE9VVBAHEhEKDUNBVVNFX0FDQ09VTlQQCBIQCgxDQVVTRV9TRVJWRVIQCRIRCg1DQVVTRV9VTktOT1dOEAoqnQEKBkFkdmljZRIWChJBRFZJQ0VfVU5TUEVDSUZJRUQQABIXChNBRFZJQ0VfS0VFUF9TRVNTSU9OEAESEAoMQURWSUNFX1JFTkVXEAISEQoNQURWSUNFX1VQREFURRADEg8KC0FEVklDRV9XQUlUEAQSGQoVQURWSUNFX1NXSVRDSF9ORVRXT1JLEAUSEQoNQURWSUNFX1JFTElOSxAGKq8BCghTYWZlU3RlcBIZChVTQUZFX1NURVBfVU5TUEVDSUZJRUQQABIVChFTQUZFX1NURVBfUkVGUkVTSBABEhsKF1NBRkVfU1RFUF9PVEhFUl9CUk9XU0VSEAISHAoYU0FGRV9TVEVQX1BSSVZBVEVfV0lORE9XEAMSGQoVU0FGRV9TVEVQX0NIRUNLX0NMT0NLEAQSGwoXU0FGRV9TVEVQX09USEVSX05FVFdPUksQBTLcAgoGU3RhdHVzElMKCUdldEhlYWx0aBIjLmtpbmRyZWQuc3RhdHVzLnYxLkdldEhlYWx0aFJlcXVlc3QaIS5raW5kcmVkLnN0YXR1cy52MS5HZXRIZWFsdGhSZXBseRJWCgpHZXRTdW1tYXJ5EiQua2luZHJlZC5zdGF0dXMudjEuR2V0U3VtbWFyeVJlcXVlc3QaIi5raW5kcmVkLnN0YXR1cy52MS5HZXRTdW1tYXJ5UmVwbHkSUAoIRGlhZ25vc2USIi5raW5kcmVkLnN0YXR1cy52MS5EaWFnbm9zZVJlcXVlc3QaIC5raW5kcmVkLnN0YXR1cy52MS5EaWFnbm9zZVJlcGx5ElMKCUdldFRpY2tldBIjLmtpbmRyZWQuc3RhdHVzLnYxLkdldFRpY2tldFJlcXVlc3QaIS5raW5kcmVkLnN0YXR1cy52MS5HZXRUaWNrZXRSZXBseUJgChRpby5raW5kcmVkLnN0YXR1cy52MUILU3RhdHVzUHJvdG9QAVo5ZXhhbXBsZS5pbnZhbGlkL2tpbmRyZWQvZ2VuL2dvL2tpbmRyZWQvc3RhdHVzL3YxO3N0YXR1c3YxYgZwcm90bzM", [file_kindred_handoff_v1_handoff, file_kindred_session_v1_model, file_kindred_status_v1_steps]);
+  fileDesc("Ch5raW5kcmVkL3N0YXR1cy92MS9zdGF0dXMucHJvdG8SEWtpbmRyZWQuc3RhdHVzLnYxIioKEEdldEhlYWx0aFJlcXVlc3QSFgoOd2luZG93X3NlY29uZHMYASABKA0iPwoOR2V0SGVhbHRoUmVwbHkSLQoIc25hcHNob3QYASABKAsyGy5raW5kcmVkLnN0YXR1cy52MS5TbmFwc2hvdCK5CAoIU25hcHNob3QSEwoLdGFrZW5fYXRfbXMYASABKAQSFgoOd2luZG93X3NlY29uZHMYAiABKA0SFwoPbm9kZXNfcmVwb3J0aW5nGAMgAygJEhUKDW5vZGVzX21pc3NpbmcYBCADKAkSLAoIc2VnbWVudHMYBSADKAsyGi5raW5kcmVkLnN0YXR1cy52MS5TZWdtZW50EjwKCXNpZ25fb3V0cxgGIAMoCzIpLmtpbmRyZWQuc3RhdHVzLnYxLlNuYXBzaG90LlNpZ25PdXRzRW50cnkSKwoGc2VyaWVzGAcgAygLMhsua2luZHJlZC5zdGF0dXMudjEuSW50ZXJ2YWwSNAoJaW5jaWRlbnRzGAggAygLMiEua2luZHJlZC5zdGF0dXMudjEuSW5jaWRlbnROb3RpY2USGwoTdW5hdmFpbGFibGVfcmVnaW9ucxgJIAMoCRI1ChFhcHByb3Zlcl9zZWdtZW50cxgKIAMoCzIaLmtpbmRyZWQuc3RhdHVzLnYxLlNlZ21lbnQSMQoIc2Vzc2lvbnMYCyADKAsyHy5raW5kcmVkLnN0YXR1cy52MS5TZXNzaW9uQ291bnQSQgoMbGlua19zb3VyY2VzGAwgAygLMiwua2luZHJlZC5zdGF0dXMudjEuU25hcHNob3QuTGlua1NvdXJjZXNFbnRyeRItCghiYXNlbGluZRgNIAEoCzIbLmtpbmRyZWQuc3RhdHVzLnYxLkJhc2VsaW5lEi0KCWFub21hbGllcxgOIAMoCzIaLmtpbmRyZWQuc3RhdHVzLnYxLkFub21hbHkSOwoQb3BlcmF0b3JfYWN0aW9ucxgPIAMoCzIhLmtpbmRyZWQuc3RhdHVzLnYxLk9wZXJhdG9yQWN0aW9uEiwKBmdyb3VwcxgQIAMoCzIcLmtpbmRyZWQuc3RhdHVzLnYxLlVzZXJHcm91cBIyCgxsYWJlbF90b3RhbHMYESADKAsyHC5raW5kcmVkLnN0YXR1cy52MS5Vc2VyR3JvdXASFAoMY291bnRzX3N0ZXBzGBIgASgIEigKBmZhdWx0cxgTIAMoCzIYLmtpbmRyZWQuc3RhdHVzLnYxLkZhdWx0EioKB21hcmtlcnMYFCADKAsyGS5raW5kcmVkLnN0YXR1cy52MS5NYXJrZXISNAoLc3RlcF9zZXJpZXMYFSADKAsyHy5raW5kcmVkLnN0YXR1cy52MS5TdGVwSW50ZXJ2YWwSMgoIam91cm5leXMYFiADKAsyIC5raW5kcmVkLnN0YXR1cy52MS5Kb3VybmV5U3RhdHVzGi8KDVNpZ25PdXRzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgEOgI4ARoyChBMaW5rU291cmNlc0VudHJ5EgsKA2tleRgBIAEoBxINCgV2YWx1ZRgCIAEoBDoCOAEiUAoNSm91cm5leVN0YXR1cxIPCgdqb3VybmV5GAEgASgJEi4KBXN0YXRlGAIgASgOMh8ua2luZHJlZC5zdGF0dXMudjEuSm91cm5leVN0YXRlItUCCgdBbm9tYWx5EisKB291dGNvbWUYASABKA4yGi5raW5kcmVkLnN0YXR1cy52MS5PdXRjb21lEhEKCWRpbWVuc2lvbhgCIAEoCRINCgV2YWx1ZRgDIAEoCRIQCghwbGF0Zm9ybRgEIAEoCRIOCgZyZWFzb24YBSABKAkSDQoFY291bnQYBiABKAQSDQoFdG90YWwYByABKAQSEAoIZXhwZWN0ZWQYCCABKAQSFgoOd2luZG93X3NlY29uZHMYCSABKA0SFQoNZmlyc3Rfc2Vlbl9tcxgKIAEoBBIUCgxsYXN0X3NlZW5fbXMYCyABKAQSJQoEc3RlcBgMIAEoDjIXLmtpbmRyZWQuc3RhdHVzLnYxLlN0ZXASLQoIc2V2ZXJpdHkYDSABKA4yGy5raW5kcmVkLnN0YXR1cy52MS5TZXZlcml0eRIOCgZsYWJlbHMYDiABKAki6gMKBUZhdWx0EgoKAmlkGAEgASgJEiwKBXN0YXRlGAIgASgOMh0ua2luZHJlZC5zdGF0dXMudjEuRmF1bHRTdGF0ZRItCghzZXZlcml0eRgDIAEoDjIbLmtpbmRyZWQuc3RhdHVzLnYxLlNldmVyaXR5EhIKCnN0YXJ0ZWRfbXMYBCABKAQSEwoLZGV0ZWN0ZWRfbXMYBSABKAQSFAoMbGFzdF9zZWVuX21zGAYgASgEEhAKCGVuZGVkX21zGAcgASgEEg0KBWNhdXNlGAggASgJEhEKCW5leHRfc3RlcBgJIAEoCRINCgV1c2VycxgKIAEoBBIPCgd0aWNrZXRzGAsgAygJEiwKCHN5bXB0b21zGAwgAygLMhoua2luZHJlZC5zdGF0dXMudjEuQW5vbWFseRIyCgtkaWZmZXJlbmNlcxgNIAMoCzIdLmtpbmRyZWQuc3RhdHVzLnYxLkRpZmZlcmVuY2USEwoLdXNlcl9oYXNoZXMYDiADKAcSFgoOd2luZG93X3NlY29uZHMYDyABKA0SFAoMbGFzdF9sb3NzX21zGBAgASgEEgwKBGZhY3QYESABKAkSDwoHc3ViamVjdBgSIAEoCRIQCghqb3VybmV5cxgTIAMoCRIPCgdyZWdpb25zGBQgAygJImAKCkRpZmZlcmVuY2USEQoJZGltZW5zaW9uGAEgASgJEg0KBXZhbHVlGAIgASgJEhgKEGFmZmVjdGVkX3BlcmNlbnQYAyABKA0SFgoOb3RoZXJzX3BlcmNlbnQYBCABKA0iOgoGTWFya2VyEg8KB3dhbGxfbXMYASABKAQSDwoHc3ViamVjdBgCIAEoCRIOCgZjaGFuZ2UYAyABKAki8wEKDFNlc3Npb25Db3VudBIuCgVldmVudBgBIAEoDjIfLmtpbmRyZWQuc3RhdHVzLnYxLlNlc3Npb25FdmVudBIOCgZyZWFzb24YAiABKAkSEAoIcGxhdGZvcm0YAyABKAkSEwoLYXBwX3ZlcnNpb24YBCABKAkSDQoFY291bnQYBSABKAQSPQoHc291cmNlcxgGIAMoCzIsLmtpbmRyZWQuc3RhdHVzLnYxLlNlc3Npb25Db3VudC5Tb3VyY2VzRW50cnkaLgoMU291cmNlc0VudHJ5EgsKA2tleRgBIAEoBxINCgV2YWx1ZRgCIAEoBDoCOAEimgIKCEJhc2VsaW5lEg8KB3NlY29uZHMYASABKAQSLAoIc2VnbWVudHMYAiADKAsyGi5raW5kcmVkLnN0YXR1cy52MS5TZWdtZW50EjEKCHNlc3Npb25zGAMgAygLMh8ua2luZHJlZC5zdGF0dXMudjEuU2Vzc2lvbkNvdW50EjoKEWV4cGVjdGVkX3JlbmV3YWxzGAQgAygLMh8ua2luZHJlZC5zdGF0dXMudjEuU2Vzc2lvbkNvdW50EiwKBmdyb3VwcxgFIAMoCzIcLmtpbmRyZWQuc3RhdHVzLnYxLlVzZXJHcm91cBIyCgxsYWJlbF90b3RhbHMYBiADKAsyHC5raW5kcmVkLnN0YXR1cy52MS5Vc2VyR3JvdXAicwoOT3BlcmF0b3JBY3Rpb24SDwoHd2FsbF9tcxgBIAEoBBIQCghvcGVyYXRvchgCIAEoCRIOCgZtZXRob2QYAyABKAkSDgoGZGV0YWlsGAQgASgJEg8KB291dGNvbWUYBSABKAkSDQoFY291bnQYBiABKAQiugQKB1NlZ21lbnQSDgoGcmVnaW9uGAEgASgJEhAKCHBsYXRmb3JtGAIgASgJEhMKC2FwcF92ZXJzaW9uGAMgASgJEhYKDnBvbGljeV92ZXJzaW9uGAQgASgEEikKBmNvaG9ydBgFIAEoDjIZLmtpbmRyZWQuc3RhdHVzLnYxLkNvaG9ydBIOCgZvcGVuZWQYBiABKAQSDwoHc2Nhbm5lZBgHIAEoBBIQCghhcHByb3ZlZBgIIAEoBBIOCgZsaW5rZWQYCSABKAQSGAoQaGlzdG9yeV9jb21wbGV0ZRgKIAEoBBIwCghmYWlsdXJlcxgLIAMoCzIeLmtpbmRyZWQuc3RhdHVzLnYxLlJlYXNvbkNvdW50EjAKCGRlY2xpbmVkGAwgAygLMh4ua2luZHJlZC5zdGF0dXMudjEuUmVhc29uQ291bnQSMAoHbGF0ZW5jeRgNIAMoCzIfLmtpbmRyZWQuc3RhdHVzLnYxLlN0YWdlTGF0ZW5jeRITCgtob21lX3JlZ2lvbhgOIAEoCRIZChFhcHByb3Zlcl9wbGF0Zm9ybRgPIAEoCRIcChRhcHByb3Zlcl9hcHBfdmVyc2lvbhgQIAEoCRIyCgp1bmZpbmlzaGVkGBEgAygLMh4ua2luZHJlZC5zdGF0dXMudjEuUmVhc29uQ291bnQSEQoJc2NhbnNfZHVlGBIgASgEEhUKDWhpc3RvcnlfYmVndW4YEyABKAQSFgoOb3BlbmVkX2J5X2NvZGUYFCABKAQiwwEKC1JlYXNvbkNvdW50EicKBXN0YWdlGAEgASgOMhgua2luZHJlZC5zdGF0dXMudjEuU3RhZ2USDgoGcmVhc29uGAIgASgJEg0KBWNvdW50GAMgASgEEjwKB3NvdXJjZXMYBCADKAsyKy5raW5kcmVkLnN0YXR1cy52MS5SZWFzb25Db3VudC5Tb3VyY2VzRW50cnkaLgoMU291cmNlc0VudHJ5EgsKA2tleRgBIAEoBxINCgV2YWx1ZRgCIAEoBDoCOAEiSAoMU3RhZ2VMYXRlbmN5EicKBXN0YWdlGAEgASgOMhgua2luZHJlZC5zdGF0dXMudjEuU3RhZ2USDwoHYnVja2V0cxgCIAMoBCKoAQoISW50ZXJ2YWwSEwoLYWdlX3NlY29uZHMYASABKA0SDgoGb3BlbmVkGAIgASgEEg4KBmxpbmtlZBgDIAEoBBIOCgZmYWlsZWQYBCABKAQSEgoKdW5maW5pc2hlZBgFIAEoBBIYChBoaXN0b3J5X2NvbXBsZXRlGAYgASgEEhYKDmhpc3RvcnlfZmFpbGVkGAcgASgEEhEKCXNpZ25fb3V0cxgIIAEoBCI9Cg5JbmNpZGVudE5vdGljZRIKCgJpZBgBIAEoBBIOCgZyZWdpb24YAiABKAkSDwoHbWVzc2FnZRgDIAEoCSJECg5JbmNpZGVudFVwZGF0ZRIQCghpbmNpZGVudBgBIAEoBBIPCgd3YWxsX21zGAIgASgEEg8KB21lc3NhZ2UYAyABKAkiEwoRR2V0U3VtbWFyeVJlcXVlc3QiyQMKD0dldFN1bW1hcnlSZXBseRIvCgljb25kaXRpb24YASABKA4yHC5raW5kcmVkLnN0YXR1cy52MS5Db25kaXRpb24SDwoHbWVzc2FnZRgCIAEoCRI0CglpbmNpZGVudHMYAyADKAsyIS5raW5kcmVkLnN0YXR1cy52MS5JbmNpZGVudE5vdGljZRISCgppc19wYXJ0aWFsGAQgASgIEhYKDnNlcnZlcl90aW1lX21zGAUgASgEEi0KB2xpbmtpbmcYBiABKA4yHC5raW5kcmVkLnN0YXR1cy52MS5Db25kaXRpb24SLQoHaGlzdG9yeRgHIAEoDjIcLmtpbmRyZWQuc3RhdHVzLnYxLkNvbmRpdGlvbhIuCghzZXNzaW9ucxgIIAEoDjIcLmtpbmRyZWQuc3RhdHVzLnYxLkNvbmRpdGlvbhI7ChBpbmNpZGVudF91cGRhdGVzGAkgAygLMiEua2luZHJlZC5zdGF0dXMudjEuSW5jaWRlbnRVcGRhdGUSMgoIam91cm5leXMYCiADKAsyIC5raW5kcmVkLnN0YXR1cy52MS5Kb3VybmV5U3RhdHVzEhMKC3Jlc29sdmVkX21zGAsgASgEIr8CCg9EaWFnbm9zZVJlcXVlc3QSJwoFc3RhZ2UYASABKA4yGC5raW5kcmVkLnN0YXR1cy52MS5TdGFnZRINCgVlcnJvchgCIAEoCRIOCgZyZWdpb24YAyABKAkSEAoIcGxhdGZvcm0YBCABKAkSEwoLYXBwX3ZlcnNpb24YBSABKAkSHAoPY2xvY2tfb2Zmc2V0X21zGAYgASgSSACIAQESGwoOcG9saWN5X3ZlcnNpb24YByABKARIAYgBARINCgVzY29wZRgIIAEoCRITCgtob21lX3JlZ2lvbhgJIAEoCRIZChFhcHByb3Zlcl9wbGF0Zm9ybRgKIAEoCRIcChRhcHByb3Zlcl9hcHBfdmVyc2lvbhgLIAEoCUISChBfY2xvY2tfb2Zmc2V0X21zQhEKD19wb2xpY3lfdmVyc2lvbiK6AgoNRGlhZ25vc2VSZXBseRInCgVjYXVzZRgBIAEoDjIYLmtpbmRyZWQuc3RhdHVzLnYxLkNhdXNlEg8KB3N1YmplY3QYAiABKAkSKQoGYWR2aWNlGAMgAygOMhkua2luZHJlZC5zdGF0dXMudjEuQWR2aWNlEg8KB21lc3NhZ2UYBCABKAkSLQoIZXZpZGVuY2UYBSADKAsyGy5raW5kcmVkLnN0YXR1cy52MS5FdmlkZW5jZRI0CglpbmNpZGVudHMYBiADKAsyIS5raW5kcmVkLnN0YXR1cy52MS5JbmNpZGVudE5vdGljZRISCgppc19wYXJ0aWFsGAcgASgIEg4KBmRldmljZRgIIAEoCRIqCgVzdGVwcxgJIAMoDjIbLmtpbmRyZWQuc3RhdHVzLnYxLlNhZmVTdGVwIo8BCghFdmlkZW5jZRIRCglkaW1lbnNpb24YASABKAkSDQoFdmFsdWUYAiABKAkSEAoIYXR0ZW1wdHMYAyABKAQSEAoIZmFpbHVyZXMYBCABKAQSFgoOb3RoZXJfYXR0ZW1wdHMYBSABKAQSFgoOb3RoZXJfZmFpbHVyZXMYBiABKAQSDQoFc2NvcmUYByABKAEiIgoQR2V0VGlja2V0UmVxdWVzdBIOCgZ0aWNrZXQYASABKAwi+wMKDkdldFRpY2tldFJlcGx5Eg0KBXN0YXRlGAEgASgJEhMKC2V4cGxhbmF0aW9uGAIgASgJEg4KBnJlZ2lvbhgDIAEoCRINCgVzaGFyZBgEIAEoDRIOCgZtZXRob2QYBSABKAkSKgoGZGV2aWNlGAYgASgLMhoua2luZHJlZC5zZXNzaW9uLnYxLkRldmljZRIQCghsb2NhdGlvbhgHIAEoCRIPCgdhY2NvdW50GAggASgMEg8KB3Nlc3Npb24YCSABKAwSDgoGYWdlX21zGAogASgEEg4KBnR0bF9tcxgLIAEoBBIWCg5wb2xpY3lfdmVyc2lvbhgMIAEoBBIpCgZjb2hvcnQYDSABKA4yGS5raW5kcmVkLnN0YXR1cy52MS5Db2hvcnQSEAoIaXNfc3RhbGUYDiABKAgSDgoGdGlja2V0GA8gASgMEhAKCGFwcHJvdmVyGBAgASgMEjMKD2FwcHJvdmVyX2RldmljZRgRIAEoCzIaLmtpbmRyZWQuc2Vzc2lvbi52MS5EZXZpY2USNgoMbGFzdF9yZWZ1c2FsGBIgASgLMiAua2luZHJlZC5zdGF0dXMudjEuVGlja2V0UmVmdXNhbBIyCgdoYW5kb2ZmGBMgASgLMiEua2luZHJlZC5zdGF0dXMudjEuSGFuZG9mZlN1bW1hcnkiWQoNVGlja2V0UmVmdXNhbBInCgVzdGFnZRgBIAEoDjIYLmtpbmRyZWQuc3RhdHVzLnYxLlN0YWdlEg4KBnJlYXNvbhgCIAEoCRIPCgd3YWxsX21zGAMgASgEImwKDkhhbmRvZmZTdW1tYXJ5EjEKBnN0YXR1cxgBIAEoCzIhLmtpbmRyZWQuaGFuZG9mZi52MS5IYW5kb2ZmU3RhdHVzEhIKCmlzX3N0YWxsZWQYAiABKAgSEwoLZXhwbGFuYXRpb24YAyABKAkqhwEKBVN0YWdlEhUKEVNUQUdFX1VOU1BFQ0lGSUVEEAASDgoKU1RBR0VfT1BFThABEg4KClNUQUdFX1NDQU4QAhIRCg1TVEFHRV9BUFBST1ZFEAMSDgoKU1RBR0VfTElOSxAEEhEKDVNUQUdFX0hJU1RPUlkQBRIRCg1TVEFHRV9TRVNTSU9OEAYqSgoGQ29ob3J0EhYKEkNPSE9SVF9VTlNQRUNJRklFRBAAEhQKEENPSE9SVF9DQU5ESURBVEUQARISCg5DT0hPUlRfQ09OVFJPTBACKqABCgxKb3VybmV5U3RhdGUSHQoZSk9VUk5FWV9TVEFURV9VTlNQRUNJRklFRBAAEh0KGUpPVVJORVlfU1RBVEVfT1BFUkFUSU9OQUwQARIcChhKT1VSTkVZX1NUQVRFX1JFQ09WRVJJTkcQAhIaChZKT1VSTkVZX1NUQVRFX0RFR1JBREVEEAMSGAoUSk9VUk5FWV9TVEFURV9PVVRBR0UQBCrGAgoHT3V0Y29tZRIXChNPVVRDT01FX1VOU1BFQ0lGSUVEEAASFwoTT1VUQ09NRV9MSU5LX0ZBSUxFRBABEhsKF09VVENPTUVfU0NBTl9VTkZJTklTSEVEEAISEgoOT1VUQ09NRV9ERU5JRUQQAxIdChlPVVRDT01FX0hBTkRPRkZfTk9UX0JFR1VOEAQSGwoXT1VUQ09NRV9IQU5ET0ZGX1NUQUxMRUQQBRIaChZPVVRDT01FX0hBTkRPRkZfRkFJTEVEEAYSGwoXT1VUQ09NRV9IQU5ET0ZGX1NLSVBQRUQQBxIWChJPVVRDT01FX1NJR05FRF9PVVQQCBIbChdPVVRDT01FX1JFTkVXQUxfUkVGVVNFRBAJEhsKF09VVENPTUVfUkVORVdBTF9TVE9QUEVEEAoSEQoNT1VUQ09NRV9PVEhFUhALKmYKCFNldmVyaXR5EhgKFFNFVkVSSVRZX1VOU1BFQ0lGSUVEEAASFAoQU0VWRVJJVFlfV0FSTklORxABEhUKEVNFVkVSSVRZX0NSSVRJQ0FMEAISEwoPU0VWRVJJVFlfT1VUQUdFEAMqXAoKRmF1bHRTdGF0ZRIbChdGQVVMVF9TVEFURV9VTlNQRUNJRklFRBAAEhoKFkZBVUxUX1NUQVRFX1JFQ09WRVJJTkcQARIVChFGQVVMVF9TVEFURV9FTkRFRBACKm4KDFNlc3Npb25FdmVudBIdChlTRVNTSU9OX0VWRU5UX1VOU1BFQ0lGSUVEEAASIQodU0VTU0lPTl9FVkVOVF9SRU5FV0FMX1JFRlVTRUQQARIcChhTRVNTSU9OX0VWRU5UX1NJR05FRF9PVVQQAipvCglDb25kaXRpb24SGQoVQ09ORElUSU9OX1VOU1BFQ0lGSUVEEAASGQoVQ09ORElUSU9OX09QRVJBVElPTkFMEAESFgoSQ09ORElUSU9OX0RFR1JBREVEEAISFAoQQ09ORElUSU9OX09VVEFHRRADKu0BCgVDYXVzZRIVChFDQVVTRV9VTlNQRUNJRklFRBAAEhUKEUNBVVNFX0xPQ0FMX0NMT0NLEAESFwoTQ0FVU0VfTE9DQUxfTkVUV09SSxACEhUKEUNBVVNFX0xPQ0FMX1NUQVRFEAMSFQoRQ0FVU0VfQVBQX1ZFUlNJT04QBBISCg5DQVVTRV9QTEFURk9STRAFEhAKDENBVVNFX1JFR0lPThAGEhEKDUNBVVNFX1JPTExPVVQQBxIRCg1DQVVTRV9BQ0NPVU5UEAgSEAoMQ0FVU0VfU0VSVkVSEAkSEQoNQ0FVU0VfVU5LTk9XThAKKp0BCgZBZHZpY2USFgoSQURWSUNFX1VOU1BFQ0lGSUVEEAASFwoTQURWSUNFX0tFRVBfU0VTU0lPThABEhAKDEFEVklDRV9SRU5FVxACEhEKDUFEVklDRV9VUERBVEUQAxIPCgtBRFZJQ0VfV0FJVBAEEhkKFUFEVklDRV9TV0lUQ0hfTkVUV09SSxAFEhEKDUFEVklDRV9SRUxJTksQBiqvAQoIU2FmZVN0ZXASGQoVU0FGRV9TVEVQX1VOU1BFQ0lGSUVEEAASFQoRU0FGRV9TVEVQX1JFRlJFU0gQARIbChdTQUZFX1NURVBfT1RIRVJfQlJPV1NFUhACEhwKGFNBRkVfU1RFUF9QUklWQVRFX1dJTkRPVxADEhkKFVNBRkVfU1RFUF9DSEVDS19DTE9DSxAEEhsKF1NBRkVfU1RFUF9PVEhFUl9ORVRXT1JLEAUy3AIKBlN0YXR1cxJTCglHZXRIZWFsdGgSIy5raW5kcmVkLnN0YXR1cy52MS5HZXRIZWFsdGhSZXF1ZXN0GiEua2luZHJlZC5zdGF0dXMudjEuR2V0SGVhbHRoUmVwbHkSVgoKR2V0U3VtbWFyeRIkLmtpbmRyZWQuc3RhdHVzLnYxLkdldFN1bW1hcnlSZXF1ZXN0GiIua2luZHJlZC5zdGF0dXMudjEuR2V0U3VtbWFyeVJlcGx5ElAKCERpYWdub3NlEiIua2luZHJlZC5zdGF0dXMudjEuRGlhZ25vc2VSZXF1ZXN0GiAua2luZHJlZC5zdGF0dXMudjEuRGlhZ25vc2VSZXBseRJTCglHZXRUaWNrZXQSIy5raW5kcmVkLnN0YXR1cy52MS5HZXRUaWNrZXRSZXF1ZXN0GiEua2luZHJlZC5zdGF0dXMudjEuR2V0VGlja2V0UmVwbHlCYAoUaW8ua2luZHJlZC5zdGF0dXMudjFCC1N0YXR1c1Byb3RvUAFaOWV4YW1wbGUuaW52YWxpZC9raW5kcmVkL2dlbi9nby9raW5kcmVkL3N0YXR1cy92MTtzdGF0dXN2MWIGcHJvdG8z", [file_kindred_handoff_v1_handoff, file_kindred_session_v1_model, file_kindred_status_v1_steps]);
 
 /**
  * Request for GetHealth.
@@ -97,7 +97,7 @@ export type Snapshot = Message<"kindred.status.v1.Snapshot"> & {
   nodesMissing: string[];
 
   /**
-   * Counts by segment.
+   * The pairings of `groups` as a funnel, by segment. Like `sign_outs` and `series`, it is derived from the steps.
    *
    * @generated from field: repeated kindred.status.v1.Segment segments = 5;
    */
@@ -125,7 +125,7 @@ export type Snapshot = Message<"kindred.status.v1.Snapshot"> & {
   incidents: IncidentNotice[];
 
   /**
-   * Regions that have a shard without a leader.
+   * Regions that have a shard without a quorum, according to `faults`.
    *
    * @generated from field: repeated string unavailable_regions = 9;
    */
@@ -139,7 +139,7 @@ export type Snapshot = Message<"kindred.status.v1.Snapshot"> & {
   approverSegments: Segment[];
 
   /**
-   * Renewals and sign-outs, by the app that caused them.
+   * Renewals and sign-outs, in stored snapshots without steps. Replies have them only in `groups`.
    *
    * @generated from field: repeated kindred.status.v1.SessionCount sessions = 11;
    */
@@ -188,7 +188,7 @@ export type Snapshot = Message<"kindred.status.v1.Snapshot"> & {
   labelTotals: UserGroup[];
 
   /**
-   * False if `groups` is empty or was derived from the segments, because no node counted steps.
+   * True in replies. A stored snapshot without it has only the funnel, from which its steps are derived.
    *
    * @generated from field: bool counts_steps = 18;
    */
@@ -214,6 +214,13 @@ export type Snapshot = Message<"kindred.status.v1.Snapshot"> & {
    * @generated from field: repeated kindred.status.v1.StepInterval step_series = 21;
    */
   stepSeries: StepInterval[];
+
+  /**
+   * From GetHealth, the present state of each journey, as GetSummary gives it.
+   *
+   * @generated from field: repeated kindred.status.v1.JourneyStatus journeys = 22;
+   */
+  journeys: JourneyStatus[];
 };
 
 /**
@@ -222,6 +229,34 @@ export type Snapshot = Message<"kindred.status.v1.Snapshot"> & {
  */
 export const SnapshotSchema: GenMessage<Snapshot> = /*@__PURE__*/
   messageDesc(file_kindred_status_v1_status, 2);
+
+/**
+ * The state of something that users come for.
+ *
+ * @generated from message kindred.status.v1.JourneyStatus
+ */
+export type JourneyStatus = Message<"kindred.status.v1.JourneyStatus"> & {
+  /**
+   * "linking", "loading_history", "signing_in" or "staying_connected".
+   *
+   * @generated from field: string journey = 1;
+   */
+  journey: string;
+
+  /**
+   * Its state.
+   *
+   * @generated from field: kindred.status.v1.JourneyState state = 2;
+   */
+  state: JourneyState;
+};
+
+/**
+ * Describes the message kindred.status.v1.JourneyStatus.
+ * Use `create(JourneyStatusSchema)` to create a new message.
+ */
+export const JourneyStatusSchema: GenMessage<JourneyStatus> = /*@__PURE__*/
+  messageDesc(file_kindred_status_v1_status, 3);
 
 /**
  * An outcome that is unusually frequent in one group of users.
@@ -333,7 +368,7 @@ export type Anomaly = Message<"kindred.status.v1.Anomaly"> & {
  * Use `create(AnomalySchema)` to create a new message.
  */
 export const AnomalySchema: GenMessage<Anomaly> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 3);
+  messageDesc(file_kindred_status_v1_status, 4);
 
 /**
  * The lasting record of one fault.
@@ -405,7 +440,7 @@ export type Fault = Message<"kindred.status.v1.Fault"> & {
   nextStep: string;
 
   /**
-   * An estimate of the affected users.
+   * An estimate of the affected users; 0 for a fact.
    *
    * @generated from field: uint64 users = 10;
    */
@@ -419,7 +454,7 @@ export type Fault = Message<"kindred.status.v1.Fault"> & {
   tickets: string[];
 
   /**
-   * The anomalies that belong to it. The first gives it its cause.
+   * The anomalies that belong to it. The first gives it its cause. A fact has none.
    *
    * @generated from field: repeated kindred.status.v1.Anomaly symptoms = 12;
    */
@@ -452,6 +487,34 @@ export type Fault = Message<"kindred.status.v1.Fault"> & {
    * @generated from field: uint64 last_loss_ms = 16;
    */
   lastLossMs: bigint;
+
+  /**
+   * Its kind in docs/reference/facts.md if a process knows the cause; empty if it was inferred from users' losses.
+   *
+   * @generated from field: string fact = 17;
+   */
+  fact: string;
+
+  /**
+   * The node, gateway or probe that the fact is about.
+   *
+   * @generated from field: string subject = 18;
+   */
+  subject: string;
+
+  /**
+   * The journeys that it affects, as in JourneyStatus.
+   *
+   * @generated from field: repeated string journeys = 19;
+   */
+  journeys: string[];
+
+  /**
+   * The regions of the users that the fact affects; empty for any.
+   *
+   * @generated from field: repeated string regions = 20;
+   */
+  regions: string[];
 };
 
 /**
@@ -459,7 +522,7 @@ export type Fault = Message<"kindred.status.v1.Fault"> & {
  * Use `create(FaultSchema)` to create a new message.
  */
 export const FaultSchema: GenMessage<Fault> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 4);
+  messageDesc(file_kindred_status_v1_status, 5);
 
 /**
  * A label that is more common among the affected users than among the rest.
@@ -501,7 +564,7 @@ export type Difference = Message<"kindred.status.v1.Difference"> & {
  * Use `create(DifferenceSchema)` to create a new message.
  */
 export const DifferenceSchema: GenMessage<Difference> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 5);
+  messageDesc(file_kindred_status_v1_status, 6);
 
 /**
  * A deployment or a restart.
@@ -536,7 +599,7 @@ export type Marker = Message<"kindred.status.v1.Marker"> & {
  * Use `create(MarkerSchema)` to create a new message.
  */
 export const MarkerSchema: GenMessage<Marker> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 6);
+  messageDesc(file_kindred_status_v1_status, 7);
 
 /**
  * The session events that share a reason and an app.
@@ -592,7 +655,7 @@ export type SessionCount = Message<"kindred.status.v1.SessionCount"> & {
  * Use `create(SessionCountSchema)` to create a new message.
  */
 export const SessionCountSchema: GenMessage<SessionCount> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 7);
+  messageDesc(file_kindred_status_v1_status, 8);
 
 /**
  * The recent past.
@@ -608,21 +671,21 @@ export type Baseline = Message<"kindred.status.v1.Baseline"> & {
   seconds: bigint;
 
   /**
-   * Its counts, split like Snapshot.approver_segments.
+   * Its funnel, in saved snapshots without steps.
    *
    * @generated from field: repeated kindred.status.v1.Segment segments = 2;
    */
   segments: Segment[];
 
   /**
-   * Its renewals and sign-outs.
+   * Its renewals and sign-outs, in such snapshots.
    *
    * @generated from field: repeated kindred.status.v1.SessionCount sessions = 3;
    */
   sessions: SessionCount[];
 
   /**
-   * The renewals that the last 15 minutes would have had at the rate of the 45 minutes before them.
+   * Never set.
    *
    * @generated from field: repeated kindred.status.v1.SessionCount expected_renewals = 4;
    */
@@ -648,7 +711,7 @@ export type Baseline = Message<"kindred.status.v1.Baseline"> & {
  * Use `create(BaselineSchema)` to create a new message.
  */
 export const BaselineSchema: GenMessage<Baseline> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 8);
+  messageDesc(file_kindred_status_v1_status, 9);
 
 /**
  * Calls with which an operator changed or exported something. They name no account.
@@ -704,7 +767,7 @@ export type OperatorAction = Message<"kindred.status.v1.OperatorAction"> & {
  * Use `create(OperatorActionSchema)` to create a new message.
  */
 export const OperatorActionSchema: GenMessage<OperatorAction> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 9);
+  messageDesc(file_kindred_status_v1_status, 10);
 
 /**
  * The pairings that share a region, platform, app version and policy cohort.
@@ -832,14 +895,14 @@ export type Segment = Message<"kindred.status.v1.Segment"> & {
   unfinished: ReasonCount[];
 
   /**
-   * Scanned tickets whose deadline has passed, however they ended. Unfinished scans are a share of these.
+   * Scans whose time for an answer has passed, however they ended. Unfinished scans are a share of these.
    *
    * @generated from field: uint64 scans_due = 18;
    */
   scansDue: bigint;
 
   /**
-   * History handoffs begun, without their later attempts.
+   * History handoffs begun, without their later attempts. Each counts 20 s later.
    *
    * @generated from field: uint64 history_begun = 19;
    */
@@ -858,7 +921,7 @@ export type Segment = Message<"kindred.status.v1.Segment"> & {
  * Use `create(SegmentSchema)` to create a new message.
  */
 export const SegmentSchema: GenMessage<Segment> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 10);
+  messageDesc(file_kindred_status_v1_status, 11);
 
 /**
  * The attempts that ended at one stage for one reason.
@@ -900,7 +963,7 @@ export type ReasonCount = Message<"kindred.status.v1.ReasonCount"> & {
  * Use `create(ReasonCountSchema)` to create a new message.
  */
 export const ReasonCountSchema: GenMessage<ReasonCount> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 11);
+  messageDesc(file_kindred_status_v1_status, 12);
 
 /**
  * A histogram of how long one stage took.
@@ -928,7 +991,7 @@ export type StageLatency = Message<"kindred.status.v1.StageLatency"> & {
  * Use `create(StageLatencySchema)` to create a new message.
  */
 export const StageLatencySchema: GenMessage<StageLatency> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 12);
+  messageDesc(file_kindred_status_v1_status, 13);
 
 /**
  * Totals of all segments for a part of the window.
@@ -998,7 +1061,7 @@ export type Interval = Message<"kindred.status.v1.Interval"> & {
  * Use `create(IntervalSchema)` to create a new message.
  */
 export const IntervalSchema: GenMessage<Interval> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 13);
+  messageDesc(file_kindred_status_v1_status, 14);
 
 /**
  * The public part of an open incident.
@@ -1007,7 +1070,7 @@ export const IntervalSchema: GenMessage<Interval> = /*@__PURE__*/
  */
 export type IncidentNotice = Message<"kindred.status.v1.IncidentNotice"> & {
   /**
-   * Incident id.
+   * Incident id; 0 for a notice that an operator has posted without a quorum.
    *
    * @generated from field: uint64 id = 1;
    */
@@ -1033,7 +1096,7 @@ export type IncidentNotice = Message<"kindred.status.v1.IncidentNotice"> & {
  * Use `create(IncidentNoticeSchema)` to create a new message.
  */
 export const IncidentNoticeSchema: GenMessage<IncidentNotice> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 14);
+  messageDesc(file_kindred_status_v1_status, 15);
 
 /**
  * An operator's update to an open incident.
@@ -1068,7 +1131,7 @@ export type IncidentUpdate = Message<"kindred.status.v1.IncidentUpdate"> & {
  * Use `create(IncidentUpdateSchema)` to create a new message.
  */
 export const IncidentUpdateSchema: GenMessage<IncidentUpdate> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 15);
+  messageDesc(file_kindred_status_v1_status, 16);
 
 /**
  * Request for GetSummary.
@@ -1083,7 +1146,7 @@ export type GetSummaryRequest = Message<"kindred.status.v1.GetSummaryRequest"> &
  * Use `create(GetSummaryRequestSchema)` to create a new message.
  */
 export const GetSummaryRequestSchema: GenMessage<GetSummaryRequest> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 16);
+  messageDesc(file_kindred_status_v1_status, 17);
 
 /**
  * Reply to GetSummary.
@@ -1153,6 +1216,20 @@ export type GetSummaryReply = Message<"kindred.status.v1.GetSummaryReply"> & {
    * @generated from field: repeated kindred.status.v1.IncidentUpdate incident_updates = 9;
    */
   incidentUpdates: IncidentUpdate[];
+
+  /**
+   * The state of each journey. The conditions above count a recovering journey as degraded.
+   *
+   * @generated from field: repeated kindred.status.v1.JourneyStatus journeys = 10;
+   */
+  journeys: JourneyStatus[];
+
+  /**
+   * When the last fault that users were told of ended, if that was in the last 15 minutes and no other is open.
+   *
+   * @generated from field: uint64 resolved_ms = 11;
+   */
+  resolvedMs: bigint;
 };
 
 /**
@@ -1160,7 +1237,7 @@ export type GetSummaryReply = Message<"kindred.status.v1.GetSummaryReply"> & {
  * Use `create(GetSummaryReplySchema)` to create a new message.
  */
 export const GetSummaryReplySchema: GenMessage<GetSummaryReply> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 17);
+  messageDesc(file_kindred_status_v1_status, 18);
 
 /**
  * What a client saw.
@@ -1251,7 +1328,7 @@ export type DiagnoseRequest = Message<"kindred.status.v1.DiagnoseRequest"> & {
  * Use `create(DiagnoseRequestSchema)` to create a new message.
  */
 export const DiagnoseRequestSchema: GenMessage<DiagnoseRequest> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 18);
+  messageDesc(file_kindred_status_v1_status, 19);
 
 /**
  * Reply to Diagnose.
@@ -1328,7 +1405,7 @@ export type DiagnoseReply = Message<"kindred.status.v1.DiagnoseReply"> & {
  * Use `create(DiagnoseReplySchema)` to create a new message.
  */
 export const DiagnoseReplySchema: GenMessage<DiagnoseReply> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 19);
+  messageDesc(file_kindred_status_v1_status, 20);
 
 /**
  * The failure rate of one group of attempts, and of the attempts that it was compared with.
@@ -1392,7 +1469,7 @@ export type Evidence = Message<"kindred.status.v1.Evidence"> & {
  * Use `create(EvidenceSchema)` to create a new message.
  */
 export const EvidenceSchema: GenMessage<Evidence> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 20);
+  messageDesc(file_kindred_status_v1_status, 21);
 
 /**
  * Request for GetTicket.
@@ -1413,7 +1490,7 @@ export type GetTicketRequest = Message<"kindred.status.v1.GetTicketRequest"> & {
  * Use `create(GetTicketRequestSchema)` to create a new message.
  */
 export const GetTicketRequestSchema: GenMessage<GetTicketRequest> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 21);
+  messageDesc(file_kindred_status_v1_status, 22);
 
 /**
  * Reply to GetTicket.
@@ -1423,7 +1500,7 @@ export const GetTicketRequestSchema: GenMessage<GetTicketRequest> = /*@__PURE__*
 export type GetTicketReply = Message<"kindred.status.v1.GetTicketReply"> & {
   /**
    * OPEN, SCANNED, APPROVED, LINKED, REFUSED, EXPIRED, DENIED, CANCELLED or LOCKED. In an account's pairings, UNKNOWN
-   * if the ticket's shard did not answer.
+   * if the ticket's shard did not answer. NO_TICKET if only the refusal is known, and then `age_ms` is its age.
    *
    * @generated from field: string state = 1;
    */
@@ -1528,14 +1605,14 @@ export type GetTicketReply = Message<"kindred.status.v1.GetTicketReply"> & {
   ticket: Uint8Array;
 
   /**
-   * The session that scanned it; empty if none did, or if no node remembers.
+   * The session that scanned it or tried to; empty if none did, or if no node remembers.
    *
    * @generated from field: bytes approver = 16;
    */
   approver: Uint8Array;
 
   /**
-   * That session's app at the scan, if a node remembers it.
+   * That session's name while it is live, and its app at the scan.
    *
    * @generated from field: kindred.session.v1.Device approver_device = 17;
    */
@@ -1561,7 +1638,7 @@ export type GetTicketReply = Message<"kindred.status.v1.GetTicketReply"> & {
  * Use `create(GetTicketReplySchema)` to create a new message.
  */
 export const GetTicketReplySchema: GenMessage<GetTicketReply> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 22);
+  messageDesc(file_kindred_status_v1_status, 23);
 
 /**
  * A call about a ticket that was refused.
@@ -1596,7 +1673,7 @@ export type TicketRefusal = Message<"kindred.status.v1.TicketRefusal"> & {
  * Use `create(TicketRefusalSchema)` to create a new message.
  */
 export const TicketRefusalSchema: GenMessage<TicketRefusal> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 23);
+  messageDesc(file_kindred_status_v1_status, 24);
 
 /**
  * A history handoff as an operator sees it.
@@ -1631,7 +1708,7 @@ export type HandoffSummary = Message<"kindred.status.v1.HandoffSummary"> & {
  * Use `create(HandoffSummarySchema)` to create a new message.
  */
 export const HandoffSummarySchema: GenMessage<HandoffSummary> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 24);
+  messageDesc(file_kindred_status_v1_status, 25);
 
 /**
  * A step of linking a device.
@@ -1730,6 +1807,54 @@ export const CohortSchema: GenEnum<Cohort> = /*@__PURE__*/
   enumDesc(file_kindred_status_v1_status, 1);
 
 /**
+ * How well a journey works.
+ *
+ * @generated from enum kindred.status.v1.JourneyState
+ */
+export enum JourneyState {
+  /**
+   * No fault is known, but there are not enough users to tell.
+   *
+   * @generated from enum value: JOURNEY_STATE_UNSPECIFIED = 0;
+   */
+  UNSPECIFIED = 0,
+
+  /**
+   * Users succeed.
+   *
+   * @generated from enum value: JOURNEY_STATE_OPERATIONAL = 1;
+   */
+  OPERATIONAL = 1,
+
+  /**
+   * A fault has just stopped affecting users, and may return.
+   *
+   * @generated from enum value: JOURNEY_STATE_RECOVERING = 2;
+   */
+  RECOVERING = 2,
+
+  /**
+   * Some users fail.
+   *
+   * @generated from enum value: JOURNEY_STATE_DEGRADED = 3;
+   */
+  DEGRADED = 3,
+
+  /**
+   * Most users fail.
+   *
+   * @generated from enum value: JOURNEY_STATE_OUTAGE = 4;
+   */
+  OUTAGE = 4,
+}
+
+/**
+ * Describes the enum kindred.status.v1.JourneyState.
+ */
+export const JourneyStateSchema: GenEnum<JourneyState> = /*@__PURE__*/
+  enumDesc(file_kindred_status_v1_status, 2);
+
+/**
  * A way in which users do not get what they came for.
  *
  * @generated from enum kindred.status.v1.Outcome
@@ -1806,7 +1931,7 @@ export enum Outcome {
   RENEWAL_REFUSED = 9,
 
   /**
-   * Sessions that were renewing their tokens no longer do.
+   * Token renewals stopped arriving. Only stored history has it.
    *
    * @generated from enum value: OUTCOME_RENEWAL_STOPPED = 10;
    */
@@ -1824,7 +1949,7 @@ export enum Outcome {
  * Describes the enum kindred.status.v1.Outcome.
  */
 export const OutcomeSchema: GenEnum<Outcome> = /*@__PURE__*/
-  enumDesc(file_kindred_status_v1_status, 2);
+  enumDesc(file_kindred_status_v1_status, 3);
 
 /**
  * Who needs to know of a fault.
@@ -1865,7 +1990,7 @@ export enum Severity {
  * Describes the enum kindred.status.v1.Severity.
  */
 export const SeveritySchema: GenEnum<Severity> = /*@__PURE__*/
-  enumDesc(file_kindred_status_v1_status, 3);
+  enumDesc(file_kindred_status_v1_status, 4);
 
 /**
  * Where a fault is in its life.
@@ -1899,7 +2024,7 @@ export enum FaultState {
  * Describes the enum kindred.status.v1.FaultState.
  */
 export const FaultStateSchema: GenEnum<FaultState> = /*@__PURE__*/
-  enumDesc(file_kindred_status_v1_status, 4);
+  enumDesc(file_kindred_status_v1_status, 5);
 
 /**
  * What happened to a session.
@@ -1933,7 +2058,7 @@ export enum SessionEvent {
  * Describes the enum kindred.status.v1.SessionEvent.
  */
 export const SessionEventSchema: GenEnum<SessionEvent> = /*@__PURE__*/
-  enumDesc(file_kindred_status_v1_status, 5);
+  enumDesc(file_kindred_status_v1_status, 6);
 
 /**
  * How well linking works.
@@ -1974,7 +2099,7 @@ export enum Condition {
  * Describes the enum kindred.status.v1.Condition.
  */
 export const ConditionSchema: GenEnum<Condition> = /*@__PURE__*/
-  enumDesc(file_kindred_status_v1_status, 6);
+  enumDesc(file_kindred_status_v1_status, 7);
 
 /**
  * The most likely cause of a failure.
@@ -2064,7 +2189,7 @@ export enum Cause {
  * Describes the enum kindred.status.v1.Cause.
  */
 export const CauseSchema: GenEnum<Cause> = /*@__PURE__*/
-  enumDesc(file_kindred_status_v1_status, 7);
+  enumDesc(file_kindred_status_v1_status, 8);
 
 /**
  * What the user should do.
@@ -2126,7 +2251,7 @@ export enum Advice {
  * Describes the enum kindred.status.v1.Advice.
  */
 export const AdviceSchema: GenEnum<Advice> = /*@__PURE__*/
-  enumDesc(file_kindred_status_v1_status, 8);
+  enumDesc(file_kindred_status_v1_status, 9);
 
 /**
  * Something that a user can try without risk to any session.
@@ -2181,7 +2306,7 @@ export enum SafeStep {
  * Describes the enum kindred.status.v1.SafeStep.
  */
 export const SafeStepSchema: GenEnum<SafeStep> = /*@__PURE__*/
-  enumDesc(file_kindred_status_v1_status, 9);
+  enumDesc(file_kindred_status_v1_status, 10);
 
 /**
  * Any node answers any call, from the counts of all nodes that it can reach. No call needs a quorum.
@@ -2190,7 +2315,7 @@ export const SafeStepSchema: GenEnum<SafeStep> = /*@__PURE__*/
  */
 export const Status: GenService<{
   /**
-   * Returns the pairing funnel of every segment. Operators only.
+   * Returns the open faults, and the counts of a recent window. Operators only.
    *
    * @generated from rpc kindred.status.v1.Status.GetHealth
    */

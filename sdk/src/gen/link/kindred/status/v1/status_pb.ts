@@ -11,7 +11,29 @@ import type { Message, UnknownEnum } from "@bufbuild/protobuf";
  * Describes the file kindred/status/v1/status.proto.
  */
 export const file_kindred_status_v1_status: GenFile = /*@__PURE__*/
-  fileDesc(toBase64("\x0a\x1ekindred/status/v1/status.proto\x12\x11kindred.status.v1\x22\x3d\x0a\x0eIncidentNotice\x12\x0a\x0a\x02id\x18\x01\x20\x01\x28\x04\x12\x0e\x0a\x06region\x18\x02\x20\x01\x28\x09\x12\x0f\x0a\x07message\x18\x03\x20\x01\x28\x09\x22D\x0a\x0eIncidentUpdate\x12\x10\x0a\x08incident\x18\x01\x20\x01\x28\x04\x12\x0f\x0a\x07wall_ms\x18\x02\x20\x01\x28\x04\x12\x0f\x0a\x07message\x18\x03\x20\x01\x28\x09\x22\x13\x0a\x11GetSummaryRequest\x22%80\x03\x0a\x0fGetSummaryReply\x12/\x0a\x09condition\x18\x01\x20\x01\x28\x0e2\x1c.kindred.status.v1.Condition\x12\x0f\x0a\x07message\x18\x02\x20\x01\x28\x09\x124\x0a\x09incidents\x18\x03\x20\x03\x28\x0b2\x21.kindred.status.v1.IncidentNotice\x12\x12\x0a\x0ais_partial\x18\x04\x20\x01\x28\x08\x12\x16\x0a\x0eserver_time_ms\x18\x05\x20\x01\x28\x04\x12\x2d\x0a\x07linking\x18\x06\x20\x01\x28\x0e2\x1c.kindred.status.v1.Condition\x12\x2d\x0a\x07history\x18\x07\x20\x01\x28\x0e2\x1c.kindred.status.v1.Condition\x12.\x0a\x08sessions\x18\x08\x20\x01\x28\x0e2\x1c.kindred.status.v1.Condition\x12\x3b\x0a\x10incident_updates\x18\x09\x20\x03\x28\x0b2\x21.kindred.status.v1.IncidentUpdate\x22%bf\x02\x0a\x0fDiagnoseRequest\x12\x27\x0a\x05stage\x18\x01\x20\x01\x28\x0e2\x18.kindred.status.v1.Stage\x12\x0d\x0a\x05error\x18\x02\x20\x01\x28\x09\x12\x0e\x0a\x06region\x18\x03\x20\x01\x28\x09\x12\x10\x0a\x08platform\x18\x04\x20\x01\x28\x09\x12\x13\x0a\x0bapp_version\x18\x05\x20\x01\x28\x09\x12\x1c\x0a\x0fclock_offset_ms\x18\x06\x20\x01\x28\x12H\x00%88\x01\x01\x12\x1b\x0a\x0epolicy_version\x18\x07\x20\x01\x28\x04H\x01%88\x01\x01\x12\x0d\x0a\x05scope\x18\x08\x20\x01\x28\x09\x12\x13\x0a\x0bhome_region\x18\x09\x20\x01\x28\x09\x12\x19\x0a\x11approver_platform\x18\x0a\x20\x01\x28\x09\x12\x1c\x0a\x14approver_app_version\x18\x0b\x20\x01\x28\x09B\x12\x0a\x10_clock_offset_msB\x11\x0a\x0f_policy_version\x22%ba\x02\x0a\x0dDiagnoseReply\x12\x27\x0a\x05cause\x18\x01\x20\x01\x28\x0e2\x18.kindred.status.v1.Cause\x12\x0f\x0a\x07subject\x18\x02\x20\x01\x28\x09\x12\x29\x0a\x06advice\x18\x03\x20\x03\x28\x0e2\x19.kindred.status.v1.Advice\x12\x0f\x0a\x07message\x18\x04\x20\x01\x28\x09\x12\x2d\x0a\x08evidence\x18\x05\x20\x03\x28\x0b2\x1b.kindred.status.v1.Evidence\x124\x0a\x09incidents\x18\x06\x20\x03\x28\x0b2\x21.kindred.status.v1.IncidentNotice\x12\x12\x0a\x0ais_partial\x18\x07\x20\x01\x28\x08\x12\x0e\x0a\x06device\x18\x08\x20\x01\x28\x09\x12\x2a\x0a\x05steps\x18\x09\x20\x03\x28\x0e2\x1b.kindred.status.v1.SafeStep\x22%8f\x01\x0a\x08Evidence\x12\x11\x0a\x09dimension\x18\x01\x20\x01\x28\x09\x12\x0d\x0a\x05value\x18\x02\x20\x01\x28\x09\x12\x10\x0a\x08attempts\x18\x03\x20\x01\x28\x04\x12\x10\x0a\x08failures\x18\x04\x20\x01\x28\x04\x12\x16\x0a\x0eother_attempts\x18\x05\x20\x01\x28\x04\x12\x16\x0a\x0eother_failures\x18\x06\x20\x01\x28\x04\x12\x0d\x0a\x05score\x18\x07\x20\x01\x28\x01\x2a%87\x01\x0a\x05Stage\x12\x15\x0a\x11STAGE_UNSPECIFIED\x10\x00\x12\x0e\x0a\x0aSTAGE_OPEN\x10\x01\x12\x0e\x0a\x0aSTAGE_SCAN\x10\x02\x12\x11\x0a\x0dSTAGE_APPROVE\x10\x03\x12\x0e\x0a\x0aSTAGE_LINK\x10\x04\x12\x11\x0a\x0dSTAGE_HISTORY\x10\x05\x12\x11\x0a\x0dSTAGE_SESSION\x10\x06\x2ao\x0a\x09Condition\x12\x19\x0a\x15CONDITION_UNSPECIFIED\x10\x00\x12\x19\x0a\x15CONDITION_OPERATIONAL\x10\x01\x12\x16\x0a\x12CONDITION_DEGRADED\x10\x02\x12\x14\x0a\x10CONDITION_OUTAGE\x10\x03\x2a%ed\x01\x0a\x05Cause\x12\x15\x0a\x11CAUSE_UNSPECIFIED\x10\x00\x12\x15\x0a\x11CAUSE_LOCAL_CLOCK\x10\x01\x12\x17\x0a\x13CAUSE_LOCAL_NETWORK\x10\x02\x12\x15\x0a\x11CAUSE_LOCAL_STATE\x10\x03\x12\x15\x0a\x11CAUSE_APP_VERSION\x10\x04\x12\x12\x0a\x0eCAUSE_PLATFORM\x10\x05\x12\x10\x0a\x0cCAUSE_REGION\x10\x06\x12\x11\x0a\x0dCAUSE_ROLLOUT\x10\x07\x12\x11\x0a\x0dCAUSE_ACCOUNT\x10\x08\x12\x10\x0a\x0cCAUSE_SERVER\x10\x09\x12\x11\x0a\x0dCAUSE_UNKNOWN\x10\x0a\x2a%9d\x01\x0a\x06Advice\x12\x16\x0a\x12ADVICE_UNSPECIFIED\x10\x00\x12\x17\x0a\x13ADVICE_KEEP_SESSION\x10\x01\x12\x10\x0a\x0cADVICE_RENEW\x10\x02\x12\x11\x0a\x0dADVICE_UPDATE\x10\x03\x12\x0f\x0a\x0bADVICE_WAIT\x10\x04\x12\x19\x0a\x15ADVICE_SWITCH_NETWORK\x10\x05\x12\x11\x0a\x0dADVICE_RELINK\x10\x06\x2a%af\x01\x0a\x08SafeStep\x12\x19\x0a\x15SAFE_STEP_UNSPECIFIED\x10\x00\x12\x15\x0a\x11SAFE_STEP_REFRESH\x10\x01\x12\x1b\x0a\x17SAFE_STEP_OTHER_BROWSER\x10\x02\x12\x1c\x0a\x18SAFE_STEP_PRIVATE_WINDOW\x10\x03\x12\x19\x0a\x15SAFE_STEP_CHECK_CLOCK\x10\x04\x12\x1b\x0a\x17SAFE_STEP_OTHER_NETWORK\x10\x052%b2\x01\x0a\x06Status\x12V\x0a\x0aGetSummary\x12\x24.kindred.status.v1.GetSummaryRequest\x1a\x22.kindred.status.v1.GetSummaryReply\x12P\x0a\x08Diagnose\x12\x22.kindred.status.v1.DiagnoseRequest\x1a\x20.kindred.status.v1.DiagnoseReplyb\x06proto3"));
+  fileDesc(toBase64("\x0a\x1ekindred/status/v1/status.proto\x12\x11kindred.status.v1\x22P\x0a\x0dJourneyStatus\x12\x0f\x0a\x07journey\x18\x01\x20\x01\x28\x09\x12.\x0a\x05state\x18\x02\x20\x01\x28\x0e2\x1f.kindred.status.v1.JourneyState\x22\x3d\x0a\x0eIncidentNotice\x12\x0a\x0a\x02id\x18\x01\x20\x01\x28\x04\x12\x0e\x0a\x06region\x18\x02\x20\x01\x28\x09\x12\x0f\x0a\x07message\x18\x03\x20\x01\x28\x09\x22D\x0a\x0eIncidentUpdate\x12\x10\x0a\x08incident\x18\x01\x20\x01\x28\x04\x12\x0f\x0a\x07wall_ms\x18\x02\x20\x01\x28\x04\x12\x0f\x0a\x07message\x18\x03\x20\x01\x28\x09\x22\x13\x0a\x11GetSummaryRequest\x22%c9\x03\x0a\x0fGetSummaryReply\x12/\x0a\x09condition\x18\x01\x20\x01\x28\x0e2\x1c.kindred.status.v1.Condition\x12\x0f\x0a\x07message\x18\x02\x20\x01\x28\x09\x124\x0a\x09incidents\x18\x03\x20\x03\x28\x0b2\x21.kindred.status.v1.IncidentNotice\x12\x12\x0a\x0ais_partial\x18\x04\x20\x01\x28\x08\x12\x16\x0a\x0eserver_time_ms\x18\x05\x20\x01\x28\x04\x12\x2d\x0a\x07linking\x18\x06\x20\x01\x28\x0e2\x1c.kindred.status.v1.Condition\x12\x2d\x0a\x07history\x18\x07\x20\x01\x28\x0e2\x1c.kindred.status.v1.Condition\x12.\x0a\x08sessions\x18\x08\x20\x01\x28\x0e2\x1c.kindred.status.v1.Condition\x12\x3b\x0a\x10incident_updates\x18\x09\x20\x03\x28\x0b2\x21.kindred.status.v1.IncidentUpdate\x122\x0a\x08journeys\x18\x0a\x20\x03\x28\x0b2\x20.kindred.status.v1.JourneyStatus\x12\x13\x0a\x0bresolved_ms\x18\x0b\x20\x01\x28\x04\x22%bf\x02\x0a\x0fDiagnoseRequest\x12\x27\x0a\x05stage\x18\x01\x20\x01\x28\x0e2\x18.kindred.status.v1.Stage\x12\x0d\x0a\x05error\x18\x02\x20\x01\x28\x09\x12\x0e\x0a\x06region\x18\x03\x20\x01\x28\x09\x12\x10\x0a\x08platform\x18\x04\x20\x01\x28\x09\x12\x13\x0a\x0bapp_version\x18\x05\x20\x01\x28\x09\x12\x1c\x0a\x0fclock_offset_ms\x18\x06\x20\x01\x28\x12H\x00%88\x01\x01\x12\x1b\x0a\x0epolicy_version\x18\x07\x20\x01\x28\x04H\x01%88\x01\x01\x12\x0d\x0a\x05scope\x18\x08\x20\x01\x28\x09\x12\x13\x0a\x0bhome_region\x18\x09\x20\x01\x28\x09\x12\x19\x0a\x11approver_platform\x18\x0a\x20\x01\x28\x09\x12\x1c\x0a\x14approver_app_version\x18\x0b\x20\x01\x28\x09B\x12\x0a\x10_clock_offset_msB\x11\x0a\x0f_policy_version\x22%ba\x02\x0a\x0dDiagnoseReply\x12\x27\x0a\x05cause\x18\x01\x20\x01\x28\x0e2\x18.kindred.status.v1.Cause\x12\x0f\x0a\x07subject\x18\x02\x20\x01\x28\x09\x12\x29\x0a\x06advice\x18\x03\x20\x03\x28\x0e2\x19.kindred.status.v1.Advice\x12\x0f\x0a\x07message\x18\x04\x20\x01\x28\x09\x12\x2d\x0a\x08evidence\x18\x05\x20\x03\x28\x0b2\x1b.kindred.status.v1.Evidence\x124\x0a\x09incidents\x18\x06\x20\x03\x28\x0b2\x21.kindred.status.v1.IncidentNotice\x12\x12\x0a\x0ais_partial\x18\x07\x20\x01\x28\x08\x12\x0e\x0a\x06device\x18\x08\x20\x01\x28\x09\x12\x2a\x0a\x05steps\x18\x09\x20\x03\x28\x0e2\x1b.kindred.status.v1.SafeStep\x22%8f\x01\x0a\x08Evidence\x12\x11\x0a\x09dimension\x18\x01\x20\x01\x28\x09\x12\x0d\x0a\x05value\x18\x02\x20\x01\x28\x09\x12\x10\x0a\x08attempts\x18\x03\x20\x01\x28\x04\x12\x10\x0a\x08failures\x18\x04\x20\x01\x28\x04\x12\x16\x0a\x0eother_attempts\x18\x05\x20\x01\x28\x04\x12\x16\x0a\x0eother_failures\x18\x06\x20\x01\x28\x04\x12\x0d\x0a\x05score\x18\x07\x20\x01\x28\x01\x2a%87\x01\x0a\x05Stage\x12\x15\x0a\x11STAGE_UNSPECIFIED\x10\x00\x12\x0e\x0a\x0aSTAGE_OPEN\x10\x01\x12\x0e\x0a\x0aSTAGE_SCAN\x10\x02\x12\x11\x0a\x0dSTAGE_APPROVE\x10\x03\x12\x0e\x0a\x0aSTAGE_LINK\x10\x04\x12\x11\x0a\x0dSTAGE_HISTORY\x10\x05\x12\x11\x0a\x0dSTAGE_SESSION\x10\x06\x2a%a0\x01\x0a\x0cJourneyState\x12\x1d\x0a\x19JOURNEY_STATE_UNSPECIFIED\x10\x00\x12\x1d\x0a\x19JOURNEY_STATE_OPERATIONAL\x10\x01\x12\x1c\x0a\x18JOURNEY_STATE_RECOVERING\x10\x02\x12\x1a\x0a\x16JOURNEY_STATE_DEGRADED\x10\x03\x12\x18\x0a\x14JOURNEY_STATE_OUTAGE\x10\x04\x2ao\x0a\x09Condition\x12\x19\x0a\x15CONDITION_UNSPECIFIED\x10\x00\x12\x19\x0a\x15CONDITION_OPERATIONAL\x10\x01\x12\x16\x0a\x12CONDITION_DEGRADED\x10\x02\x12\x14\x0a\x10CONDITION_OUTAGE\x10\x03\x2a%ed\x01\x0a\x05Cause\x12\x15\x0a\x11CAUSE_UNSPECIFIED\x10\x00\x12\x15\x0a\x11CAUSE_LOCAL_CLOCK\x10\x01\x12\x17\x0a\x13CAUSE_LOCAL_NETWORK\x10\x02\x12\x15\x0a\x11CAUSE_LOCAL_STATE\x10\x03\x12\x15\x0a\x11CAUSE_APP_VERSION\x10\x04\x12\x12\x0a\x0eCAUSE_PLATFORM\x10\x05\x12\x10\x0a\x0cCAUSE_REGION\x10\x06\x12\x11\x0a\x0dCAUSE_ROLLOUT\x10\x07\x12\x11\x0a\x0dCAUSE_ACCOUNT\x10\x08\x12\x10\x0a\x0cCAUSE_SERVER\x10\x09\x12\x11\x0a\x0dCAUSE_UNKNOWN\x10\x0a\x2a%9d\x01\x0a\x06Advice\x12\x16\x0a\x12ADVICE_UNSPECIFIED\x10\x00\x12\x17\x0a\x13ADVICE_KEEP_SESSION\x10\x01\x12\x10\x0a\x0cADVICE_RENEW\x10\x02\x12\x11\x0a\x0dADVICE_UPDATE\x10\x03\x12\x0f\x0a\x0bADVICE_WAIT\x10\x04\x12\x19\x0a\x15ADVICE_SWITCH_NETWORK\x10\x05\x12\x11\x0a\x0dADVICE_RELINK\x10\x06\x2a%af\x01\x0a\x08SafeStep\x12\x19\x0a\x15SAFE_STEP_UNSPECIFIED\x10\x00\x12\x15\x0a\x11SAFE_STEP_REFRESH\x10\x01\x12\x1b\x0a\x17SAFE_STEP_OTHER_BROWSER\x10\x02\x12\x1c\x0a\x18SAFE_STEP_PRIVATE_WINDOW\x10\x03\x12\x19\x0a\x15SAFE_STEP_CHECK_CLOCK\x10\x04\x12\x1b\x0a\x17SAFE_STEP_OTHER_NETWORK\x10\x052%b2\x01\x0a\x06Status\x12V\x0a\x0aGetSummary\x12\x24.kindred.status.v1.GetSummaryRequest\x1a\x22.kindred.status.v1.GetSummaryReply\x12P\x0a\x08Diagnose\x12\x22.kindred.status.v1.DiagnoseRequest\x1a\x20.kindred.status.v1.DiagnoseReplyb\x06proto3"));
+
+/**
+ * @generated from message kindred.status.v1.JourneyStatus
+ */
+export type JourneyStatus = Message<"kindred.status.v1.JourneyStatus"> & {
+  /**
+   * @generated from field: string journey = 1;
+   */
+  journey: string;
+
+  /**
+   * @generated from field: kindred.status.v1.JourneyState state = 2;
+   */
+  state: JourneyState;
+};
+
+/**
+ * Describes the message kindred.status.v1.JourneyStatus.
+ * Use `create(JourneyStatusSchema)` to create a new message.
+ */
+export const JourneyStatusSchema: GenMessage<JourneyStatus> = /*@__PURE__*/
+  messageDesc(file_kindred_status_v1_status, 0);
 
 /**
  * @generated from message kindred.status.v1.IncidentNotice
@@ -38,7 +60,7 @@ export type IncidentNotice = Message<"kindred.status.v1.IncidentNotice"> & {
  * Use `create(IncidentNoticeSchema)` to create a new message.
  */
 export const IncidentNoticeSchema: GenMessage<IncidentNotice> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 0);
+  messageDesc(file_kindred_status_v1_status, 1);
 
 /**
  * @generated from message kindred.status.v1.IncidentUpdate
@@ -65,7 +87,7 @@ export type IncidentUpdate = Message<"kindred.status.v1.IncidentUpdate"> & {
  * Use `create(IncidentUpdateSchema)` to create a new message.
  */
 export const IncidentUpdateSchema: GenMessage<IncidentUpdate> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 1);
+  messageDesc(file_kindred_status_v1_status, 2);
 
 /**
  * @generated from message kindred.status.v1.GetSummaryRequest
@@ -78,7 +100,7 @@ export type GetSummaryRequest = Message<"kindred.status.v1.GetSummaryRequest"> &
  * Use `create(GetSummaryRequestSchema)` to create a new message.
  */
 export const GetSummaryRequestSchema: GenMessage<GetSummaryRequest> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 2);
+  messageDesc(file_kindred_status_v1_status, 3);
 
 /**
  * @generated from message kindred.status.v1.GetSummaryReply
@@ -128,6 +150,16 @@ export type GetSummaryReply = Message<"kindred.status.v1.GetSummaryReply"> & {
    * @generated from field: repeated kindred.status.v1.IncidentUpdate incident_updates = 9;
    */
   incidentUpdates: IncidentUpdate[];
+
+  /**
+   * @generated from field: repeated kindred.status.v1.JourneyStatus journeys = 10;
+   */
+  journeys: JourneyStatus[];
+
+  /**
+   * @generated from field: uint64 resolved_ms = 11;
+   */
+  resolvedMs: bigint;
 };
 
 /**
@@ -135,7 +167,7 @@ export type GetSummaryReply = Message<"kindred.status.v1.GetSummaryReply"> & {
  * Use `create(GetSummaryReplySchema)` to create a new message.
  */
 export const GetSummaryReplySchema: GenMessage<GetSummaryReply> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 3);
+  messageDesc(file_kindred_status_v1_status, 4);
 
 /**
  * @generated from message kindred.status.v1.DiagnoseRequest
@@ -202,7 +234,7 @@ export type DiagnoseRequest = Message<"kindred.status.v1.DiagnoseRequest"> & {
  * Use `create(DiagnoseRequestSchema)` to create a new message.
  */
 export const DiagnoseRequestSchema: GenMessage<DiagnoseRequest> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 4);
+  messageDesc(file_kindred_status_v1_status, 5);
 
 /**
  * @generated from message kindred.status.v1.DiagnoseReply
@@ -259,7 +291,7 @@ export type DiagnoseReply = Message<"kindred.status.v1.DiagnoseReply"> & {
  * Use `create(DiagnoseReplySchema)` to create a new message.
  */
 export const DiagnoseReplySchema: GenMessage<DiagnoseReply> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 5);
+  messageDesc(file_kindred_status_v1_status, 6);
 
 /**
  * @generated from message kindred.status.v1.Evidence
@@ -306,7 +338,7 @@ export type Evidence = Message<"kindred.status.v1.Evidence"> & {
  * Use `create(EvidenceSchema)` to create a new message.
  */
 export const EvidenceSchema: GenMessage<Evidence> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 6);
+  messageDesc(file_kindred_status_v1_status, 7);
 
 /**
  * @generated from enum kindred.status.v1.Stage
@@ -360,6 +392,47 @@ export const StageSchema: GenEnum<Stage> = /*@__PURE__*/
   enumDesc(file_kindred_status_v1_status, 0);
 
 /**
+ * @generated from enum kindred.status.v1.JourneyState
+ */
+export const JourneyState = {
+  /**
+   * @generated from enum value: JOURNEY_STATE_UNSPECIFIED = 0;
+   */
+  UNSPECIFIED: 0,
+
+  /**
+   * @generated from enum value: JOURNEY_STATE_OPERATIONAL = 1;
+   */
+  OPERATIONAL: 1,
+
+  /**
+   * @generated from enum value: JOURNEY_STATE_RECOVERING = 2;
+   */
+  RECOVERING: 2,
+
+  /**
+   * @generated from enum value: JOURNEY_STATE_DEGRADED = 3;
+   */
+  DEGRADED: 3,
+
+  /**
+   * @generated from enum value: JOURNEY_STATE_OUTAGE = 4;
+   */
+  OUTAGE: 4,
+} as const;
+
+/**
+ * @generated from enum kindred.status.v1.JourneyState
+ */
+export type JourneyState = (typeof JourneyState)[keyof typeof JourneyState] | UnknownEnum;
+
+/**
+ * Describes the enum kindred.status.v1.JourneyState.
+ */
+export const JourneyStateSchema: GenEnum<JourneyState> = /*@__PURE__*/
+  enumDesc(file_kindred_status_v1_status, 1);
+
+/**
  * @generated from enum kindred.status.v1.Condition
  */
 export const Condition = {
@@ -393,7 +466,7 @@ export type Condition = (typeof Condition)[keyof typeof Condition] | UnknownEnum
  * Describes the enum kindred.status.v1.Condition.
  */
 export const ConditionSchema: GenEnum<Condition> = /*@__PURE__*/
-  enumDesc(file_kindred_status_v1_status, 1);
+  enumDesc(file_kindred_status_v1_status, 2);
 
 /**
  * @generated from enum kindred.status.v1.Cause
@@ -464,7 +537,7 @@ export type Cause = (typeof Cause)[keyof typeof Cause] | UnknownEnum;
  * Describes the enum kindred.status.v1.Cause.
  */
 export const CauseSchema: GenEnum<Cause> = /*@__PURE__*/
-  enumDesc(file_kindred_status_v1_status, 2);
+  enumDesc(file_kindred_status_v1_status, 3);
 
 /**
  * @generated from enum kindred.status.v1.Advice
@@ -515,7 +588,7 @@ export type Advice = (typeof Advice)[keyof typeof Advice] | UnknownEnum;
  * Describes the enum kindred.status.v1.Advice.
  */
 export const AdviceSchema: GenEnum<Advice> = /*@__PURE__*/
-  enumDesc(file_kindred_status_v1_status, 3);
+  enumDesc(file_kindred_status_v1_status, 4);
 
 /**
  * @generated from enum kindred.status.v1.SafeStep
@@ -561,7 +634,7 @@ export type SafeStep = (typeof SafeStep)[keyof typeof SafeStep] | UnknownEnum;
  * Describes the enum kindred.status.v1.SafeStep.
  */
 export const SafeStepSchema: GenEnum<SafeStep> = /*@__PURE__*/
-  enumDesc(file_kindred_status_v1_status, 4);
+  enumDesc(file_kindred_status_v1_status, 5);
 
 /**
  * @generated from service kindred.status.v1.Status
