@@ -134,7 +134,7 @@ test('a ticket and its account can be followed from the scan to the sign-out', a
   const tablet = await link(phone, TABLET);
   const { qr, linked } = await offer({ ...DESKTOP_APP, name: HOSTILE });
   await visit(page, 'Tickets');
-  await lookUp(page, 'Ticket id, or text of the QR code', qr);
+  await lookUp(page, 'text of the QR code', qr);
   await ui.shows(page, 'Waiting to be scanned');
   const request = await phone.scan(qr);
   await reloadUntil(page, 'Waiting for approval');

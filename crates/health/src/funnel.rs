@@ -218,7 +218,9 @@ impl Snapshot {
     /// Derives the funnel. The series has an interval every `interval_seconds`.
     #[must_use]
     pub fn with_funnel(self, interval_seconds: u32) -> Self {
-        let sign_outs = totals(&self.groups).into_iter().filter(|count| count.step == Step::SignOut);
+        let ended = totals(&self.groups).into_iter().find(|count| count.step == Step::SignOut).unwrap_or_default();
+        let mut sign_outs = ended.routine;
+        ended.losses.into_iter().for_each(|loss| add(sign_outs.entry(loss.reason).or_default(), loss.count));
         let is_unavailable =
             |it: &&crate::faults::Fault| it.kind() == Some(FactKind::NoQuorum) && it.state == FaultState::Active;
         let oldest = self.step_series.first().map_or(0, |it| it.age_seconds).max(self.window_seconds.saturating_sub(1));
@@ -227,7 +229,7 @@ impl Snapshot {
         let funnel = Funnel {
             segments: self.segments(false),
             approver_segments: self.segments(true),
-            sign_outs: sign_outs.flat_map(|count| count.losses).map(|loss| (loss.reason, loss.count)).collect(),
+            sign_outs,
             series: ages.map(|age_seconds| interval(age_seconds, at(age_seconds))).collect(),
             unavailable_regions: self.faults.iter().filter(is_unavailable).flat_map(|it| it.regions.clone()).collect(),
             counts_steps: true,

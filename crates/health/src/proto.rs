@@ -114,7 +114,7 @@ structs! {
         sources: encode_sources, Sources;
     }
     StepCount as StepCount {
-        succeeded, durations, last_success_ms;
+        succeeded, durations, last_success_ms, routine;
         step: encode_enum::<_, pb::Step>, decode_enum::<_, pb::Step>;
         losses: convert_all, convert_all;
         reports: convert_all, convert_all;

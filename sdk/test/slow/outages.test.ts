@@ -233,12 +233,15 @@ test('a region is down, and its users arrive through another', SLOW, async () =>
   const scan = async ({ phone, companion }: User) =>
     refusal(phone.scan((await offer(companion)).qr, { timeoutMs: 8_000 }));
   const [error] = await Promise.all(users.map(scan));
-  await expectAnomaly(site, { outcome: 'link_failed', dimension: 'home_region', value: 'ap' }, 'the region ap');
+  const fault = { fact: 'no_quorum', regions: ['ap'] };
+  expect((await site.ctl('health')).faults).toContainEqual(expect.objectContaining(fault));
+  await expect.poll(async () => (await site.publicStatus()).message, POLL).toContain('the region ap');
   const diagnosis = { cause: 'REGION', subject: 'ap', advice: ['KEEP_SESSION', 'WAIT'] };
   await expect.poll(() => users[0].phone.diagnose(error), POLL).toMatchObject(diagnosis);
-  // The companion knows only its ticket's region.
+  // The companion knows only its ticket's region, so it cannot be told whether its account is in `ap`.
   const attempt = { stage: 'scan', region: 'eu' } as const;
-  await expect.poll(() => users[0].companion.diagnose({ reason: 'TIMED_OUT' }, attempt), POLL).toMatchObject(diagnosis);
+  const general = { cause: 'SERVER', advice: diagnosis.advice };
+  await expect.poll(() => users[0].companion.diagnose({ reason: 'TIMED_OUT' }, attempt), POLL).toMatchObject(general);
 });
 
 test('a mistyped minimum version is forecast, shown and rolled back', SLOW, async () => {

@@ -102,6 +102,7 @@ fn checked_group(mut group: pb::UserGroup) -> Option<UserGroup> {
     for count in &mut group.steps {
         count.durations.truncate(kindred_health::latency::BUCKETS);
         count.reports.clear();
+        count.routine.clear();
         count.losses.retain(|loss| GatewayRefusal::from_name(&loss.reason).is_some());
         for loss in &mut count.losses {
             loss.tickets.clear();

@@ -8,6 +8,7 @@ use kindred_core::id::{AccountRecoveryId, KeyType};
 use kindred_core::model::Device as DeviceInfo;
 use kindred_wire::pb::session::v1::watch_account_reply::Event;
 use kindred_wire::pb::session::v1::{EndReason, PendingRecovery, RecoveryChange};
+use kindred_wire::pb::status::v1::{Step, StepCount};
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::ShardError;
 
@@ -81,8 +82,10 @@ async fn pairing_health_counts_the_ended_primary_under_the_new_phones_app() {
     (0..=RECOVERY_WAIT_MS / 1_000).for_each(|_| fixture.cluster.advance(1_000));
     fixture.complete().await;
     tokio::time::sleep(Duration::from_secs(2)).await;
-    let sessions = fixture.cluster.client(&[OPS]).health(3_600).await.unwrap().sessions;
-    assert_eq!(Vec::from_iter(sessions.iter().map(|count| count.platform.as_str())), ["ios"]);
+    let groups = fixture.cluster.client(&[OPS]).health(3_600).await.unwrap().groups;
+    let is_sign_out = |count: &StepCount| count.step() == Step::SignOut;
+    let actors: Vec<_> = groups.iter().filter(|group| group.steps.iter().any(is_sign_out)).collect();
+    assert!(matches!(actors[..], [only] if only.labels.lines().any(|it| it == "platform=ios")), "{actors:?}");
 }
 
 #[tokio::test]

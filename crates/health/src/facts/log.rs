@@ -113,7 +113,9 @@ impl Log {
 }
 
 fn is_worse(fact: &Fact, entry: &FactEntry) -> bool {
-    fact.journeys.len() > entry.journeys.len() || (fact.total_at > 0 && entry.total_at == 0)
+    fact.journeys.len() > entry.journeys.len()
+        || fact.regions.len() > entry.regions.len()
+        || (fact.total_at > 0 && entry.total_at == 0)
 }
 
 fn describe(entry: &mut FactEntry, fact: &Fact) {

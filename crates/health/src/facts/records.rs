@@ -104,7 +104,10 @@ fn record(key: (FactKind, &str), span: &Range<u64>, claims: &Claims<'_>, now_ms:
     let detail = own().find(|it| it.log.node == subject).map_or(&first.detail, |it| &it.entry.detail);
     // The entry that a node adds after its absence knows nothing of the extent.
     let observed = own().filter(|it| it.entry.detected_ms < span.end.min(it.span.start.saturating_add(FACT_HOLD_MS)));
-    let worst = observed.map(|it| it.entry).max_by_key(|it| (it.total_at > 0, it.journeys.len())).unwrap_or(first);
+    let worst = observed
+        .map(|it| it.entry)
+        .max_by_key(|it| (it.total_at > 0, it.journeys.len(), it.regions.len()))
+        .unwrap_or(first);
     let subjects = claims.iter().filter(|((other, _), all)| *other == kind && all.iter().any(|it| overlaps(&it)));
     let journeys: Vec<_> = worst.journeys.iter().filter_map(|name| Journey::from_name(name)).collect();
     let severity = match worst.total_at {

@@ -241,8 +241,16 @@ fn advance(fault: &mut Fault, windows: &[&Analysis], now_ms: u64) {
     let recent = &windows[..windows
         .partition_point(|it| 1_000 * u64::from(it.snapshot.window_seconds) < now_ms.saturating_sub(fault.started_ms))];
     let has_recovered = recovery_gains(fault, recent).take(2).any(|gain| gain >= RECOVERY_GAIN_MIN);
+    // After a rollback, the fault's group has no users who could succeed.
+    let is_used =
+        |step| windows.last().is_some_and(|longest| longest.snapshot.last_success_ms(step) > fault.last_loss_ms);
+    let has_stopped = without_loss_ms >= quiet_ms.max(gap_ms.saturating_mul(2 * RECOVERING_GAPS))
+        && fault.symptoms.first().is_some_and(|cause| is_used(cause.step));
     // A time in the future comes from a clock that has been corrected since.
-    if now_ms.abs_diff(fault.last_seen_ms) >= quiet_ms || (has_recovered && without_loss_ms >= RESOLVED_MS) {
+    if now_ms.abs_diff(fault.last_seen_ms) >= quiet_ms
+        || has_stopped
+        || (has_recovered && without_loss_ms >= RESOLVED_MS)
+    {
         fault.state = FaultState::Ended;
         fault.ended_ms = fault.last_loss_ms.min(now_ms);
     } else if has_recovered || without_loss_ms >= RECOVERING_GAPS.saturating_mul(gap_ms).clamp(RECOVERING_MS, quiet_ms)

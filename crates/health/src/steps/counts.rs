@@ -1,5 +1,7 @@
 //! The counts of one group of users. Sums saturate, because the counts may come from another node or from a file.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::{Labels, LossReason, Step, Users};
@@ -20,6 +22,8 @@ pub enum StepResult {
     Lost(LossReason),
     /// The client told Diagnose of this error.
     Reported(&'static str),
+    /// A sign-out for this reason that loses no user, however many come at once.
+    Routine(&'static str),
 }
 
 /// Who made an attempt.
@@ -71,6 +75,7 @@ pub struct StepCount {
     pub durations: Vec<u64>,
     pub reports: Vec<Loss>,
     pub last_success_ms: u64,
+    pub routine: BTreeMap<String, u64>,
 }
 
 impl StepCount {
@@ -90,6 +95,7 @@ impl StepCount {
                 self.last_success_ms = now_ms;
                 ms.into_iter().for_each(|ms| latency::record(&mut self.durations, ms));
             }
+            StepResult::Routine(reason) => add(self.routine.entry(reason.to_owned()).or_default(), 1),
             StepResult::Took(ms) => latency::record(&mut self.durations, ms),
             StepResult::Lost(reason) => {
                 let loss = loss_entry(&mut self.losses, reason.name());
@@ -216,6 +222,7 @@ pub(crate) fn add_steps(sum: &mut Vec<StepCount>, steps: &[StepCount]) {
         add(&mut sum.succeeded, other.succeeded);
         sum.last_success_ms = sum.last_success_ms.max(other.last_success_ms);
         latency::add(&mut sum.durations, &other.durations);
+        other.routine.iter().for_each(|(reason, count)| add(sum.routine.entry(reason.clone()).or_default(), *count));
         other.losses.iter().for_each(|loss| loss_entry(&mut sum.losses, &loss.reason).add(loss));
         other.reports.iter().for_each(|report| loss_entry(&mut sum.reports, &report.reason).add(report));
     }

@@ -50,7 +50,8 @@ async fn status_follows_a_cluster_from_bootstrap_through_an_outage() {
         assert_eq!((&report["problems"][0]["shards"], &report["stale"]), (&json!([1, 100, 101, 102]), &json!(true)));
         let waited = set.command(&[2], "status --wait --timeout 20s").output().unwrap();
         let screen = String::from_utf8_lossy(&waited.stdout);
-        assert!(waited.status.code() == Some(1) && screen.starts_with("The cluster is unhealthy.\n"), "{waited:?}");
+        let is_unhealthy = screen.starts_with("The cluster is unhealthy, and users are affected.\n");
+        assert!(waited.status.code() == Some(1) && is_unhealthy, "{waited:?}");
         assert!(screen.contains("no quorum: shards 1, 100, 101, 102") && screen.contains("disaster-recovery.md"));
 
         set.nodes[1].thaw();

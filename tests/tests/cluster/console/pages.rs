@@ -87,7 +87,7 @@ async fn lookups_follow_a_pairing_and_show_users_text_as_text() {
         let account = format!("/account?id={}", encode(HOSTILE));
         let why = "Unlinked from the primary device";
         assert_inert(&console.wait_shows(&account, &[why, ESCAPED, "The digest chain is verified"]).await);
-        assert_inert(&console.wait_shows("/health", &[why, "Users who succeeded"]).await);
+        assert_inert(&console.wait_shows("/health", &[why, "Success in the 5 min"]).await);
         let brief = client.clone().with_session_lifetime(Duration::from_secs(1));
         users.link(&mut phone, &client, &brief).await.unwrap();
         ctl(&cluster, &["account", &phone.account.to_string(), "set-name", "Ann <img src=x>"]).await.unwrap().unwrap();

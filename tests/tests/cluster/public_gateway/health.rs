@@ -132,17 +132,17 @@ async fn a_differing_gateway_and_its_expired_certificate_are_notices() {
 }
 
 #[tokio::test]
-async fn a_node_puts_its_own_pause_on_the_timeline() {
+async fn a_node_reports_its_own_pause() {
     run_test(async {
         let site = Site::start().await;
         site.register("ann").await;
         site.node.freeze();
-        tokio::time::sleep(std::time::Duration::from_millis(4_500)).await;
+        tokio::time::sleep(std::time::Duration::from_secs(12)).await;
         site.node.signal(Signal::CONT).unwrap();
-        wait_for("the marker", async || {
-            let markers = site.operator.health(300).await.map_err(|error| error.to_string())?.markers;
-            let pause = markers.iter().find(|marker| marker.change.starts_with("did not run for"));
-            pause.map(drop).ok_or_else(|| format!("{markers:?}"))
+        wait_for("the fault", async || {
+            let faults = site.operator.health(300).await.map_err(|error| error.to_string())?.faults;
+            let pause = faults.iter().find(|fault| fault.fact == "no_quorum" && fault.cause.contains("was paused"));
+            pause.map(drop).ok_or_else(|| format!("{faults:?}"))
         })
         .await;
     })

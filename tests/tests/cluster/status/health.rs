@@ -10,8 +10,8 @@ use kindred_wire::reason::Reason;
 
 use crate::support::{TestAccount, client_as, start_with_stable_leaders, start_with_users, wait_for};
 
-/// More than the 256 segments that a node counts by name.
-const INVENTED: u64 = 400;
+/// More than the 512 groups that a node counts by name.
+const INVENTED: u64 = 600;
 
 fn sum(snapshot: &Snapshot, count: impl Fn(&Segment) -> u64) -> u64 {
     snapshot.segments.iter().map(count).sum()

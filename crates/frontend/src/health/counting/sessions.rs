@@ -129,11 +129,11 @@ pub(super) fn count_sign_out(monitor: &Monitor, sign_out: &SignOut) {
     let counts = monitor.counts.clone();
     let reason = convert::end_reason_name(*reason);
     ::metrics::counter!(crate::metrics::SIGN_OUTS, "reason" => reason).increment(1);
-    // These ends are routine, so they lose no user, however many come at once.
+
     let is_app_logout = device.platform == OIDC_PLATFORM
         && operator.as_ref().is_some_and(|name| OIDC_ROUTINE_ENDS.iter().any(|end| name.ends_with(end)));
     if reason == convert::SESSION_EXPIRED || is_app_logout {
-        return;
+        return counts.count_step(&labels, Step::SignOut, StepResult::Routine(reason), &[]);
     }
     let account = account.clone();
     let linked_as = actor.as_ref().map(App::from);

@@ -349,6 +349,7 @@ async fn each_sign_out_counts_once_under_its_reason() {
     let info = DeviceInfo::default();
     let (phone, _) = client.replace_primary(&phone, &device, &info, true, cluster.request()).await.unwrap();
     client.delete_account(&phone, cluster.request()).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(2)).await;
 
     let expected = [
         ("ACCOUNT_DELETED", 1),

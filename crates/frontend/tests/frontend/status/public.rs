@@ -30,7 +30,7 @@ async fn the_summary_follows_the_traffic_and_is_cached_briefly() {
         assert_eq!(summary.server_time_ms, cluster.env.clock.wall_ms());
         summary
     };
-    check(Condition::Unspecified, "too few").await;
+    check(Condition::Unspecified, "not enough users").await;
     attempt_links(&cluster, 10, "1.0").await;
     check(Condition::Operational, "working normally").await;
     roll_out(&cluster, requiring_version("2.0"));
