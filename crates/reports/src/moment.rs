@@ -10,7 +10,8 @@ pub fn now_ms() -> u64 {
 /// Parses a time or an age. It returns Unix milliseconds.
 pub fn moment(text: &str) -> Result<u64, String> {
     parse(text, now_ms()).ok_or_else(|| {
-        format!("`{text}` is not a time or an age; examples: \"2026-03-01 14:30\", 2026-03-01T14:30:00+01:00, 90m, an hour ago")
+        let examples = r#""2026-03-01 14:30", 2026-03-01T14:30:00+01:00, 90m, "an hour ago""#;
+format!("`{text}` is not a time or an age; examples: {examples}")
     })
 }
 

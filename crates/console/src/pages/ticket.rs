@@ -35,7 +35,7 @@ pub(super) async fn page(State(nodes): State<Arc<Nodes>>, uri: Uri) -> Page {
         Field { name: "id", label: "Typed code, time, ticket id, or text of the QR code", value, is_required: true };
     page.push(Lookup { action: "/ticket", fields: vec![field] });
     if input.is_empty() {
-        let text = "Find out where a pairing is stuck. Enter the code on the user's screen, the ticket's 32 hex digits, \
+        let text = "Find out where a pairing is stuck. Enter the code that the user sees, the ticket's 32 hex digits, \
             or the text of its QR code. A time such as “an hour ago” lists the scans that were refused then. The text \
             of a QR code may be an HTTPS link, and contains this:";
         page.push(Empty { text, command: "kindred://link/1?r=…" });

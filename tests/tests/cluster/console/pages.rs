@@ -109,7 +109,8 @@ async fn lookups_follow_a_pairing_and_show_users_text_as_text() {
         ctl(&cluster, &["incident", "update", "--message", "<img src=y>"]).await.unwrap().unwrap();
         assert_inert(&console.wait_shows("/incidents", &["&#60;img src=y&#62;"]).await);
 
-        for (target, status, expected) in [
+        users.register(&client, "ann", "amsterdam").await.unwrap();
+for (target, status, expected) in [
             (format!("/ticket?id={}", encode(HOSTILE)), 400, "32 hex digits"),
             (format!("/ticket?id={}", "0".repeat(32)), 404, "No such ticket"),
             (format!("/ticket?id={}", "f".repeat(32)), 404, "No such ticket"),

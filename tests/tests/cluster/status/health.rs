@@ -96,7 +96,7 @@ async fn counts_are_merged_and_survive_lost_nodes() {
             if summary.condition() == Condition::Outage { Ok(summary) } else { Err(summary.message) }
         })
         .await;
-        assert!(summary.message.contains("2 of 3"), "{summary:?}");
+        assert!(summary.is_partial && summary.message.contains("cannot sign in"), "{summary:?}");
         let ticket = operator.ticket_status(&abandoned.qr.ticket().unwrap()).await.unwrap();
         assert_eq!((ticket.state.as_str(), ticket.is_stale), ("OPEN", true));
 
