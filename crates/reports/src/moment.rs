@@ -11,7 +11,7 @@ pub fn now_ms() -> u64 {
 pub fn moment(text: &str) -> Result<u64, String> {
     parse(text, now_ms()).ok_or_else(|| {
         let examples = r#""2026-03-01 14:30", 2026-03-01T14:30:00+01:00, 90m, "an hour ago""#;
-format!("`{text}` is not a time or an age; examples: {examples}")
+        format!("`{text}` is not a time or an age; examples: {examples}")
     })
 }
 

@@ -48,7 +48,7 @@ async fn accounts_are_listed_in_order_across_regions_splits_and_merges() {
         let page = list(&cluster, &["--limit", "2"]);
         let first = json!({
             "account": "007", "home_region": REGIONS[2], "shard": 300, "sessions": 2, "companions": 1, "locked": false,
-            "moving": false,
+            "moving": false, "name": "",
         });
         assert_eq!((&page["accounts"][0], &page["accounts"][1]["locked"]), (&first, &json!(true)));
         assert_eq!(page["next"], "list");

@@ -110,7 +110,7 @@ async fn lookups_follow_a_pairing_and_show_users_text_as_text() {
         assert_inert(&console.wait_shows("/incidents", &["&#60;img src=y&#62;"]).await);
 
         users.register(&client, "ann", "amsterdam").await.unwrap();
-for (target, status, expected) in [
+        for (target, status, expected) in [
             (format!("/ticket?id={}", encode(HOSTILE)), 400, "32 hex digits"),
             (format!("/ticket?id={}", "0".repeat(32)), 404, "No such ticket"),
             (format!("/ticket?id={}", "f".repeat(32)), 404, "No such ticket"),

@@ -136,8 +136,8 @@ async fn a_node_reports_its_own_pause() {
     run_test(async {
         let site = Site::start().await;
         // A pause is a gap between two observations, which are a second apart.
-tokio::time::sleep(std::time::Duration::from_secs(3)).await;
-site.node.freeze();
+        tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+        site.node.freeze();
         tokio::time::sleep(std::time::Duration::from_secs(12)).await;
         site.node.signal(Signal::CONT).unwrap();
         wait_for("the fault", async || {
