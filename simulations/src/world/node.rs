@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kindred_core::cluster::version::{Build, ClusterVersion};
 use kindred_core::id::{AccountId, ShardId};
-use kindred_node::{EventOptions, FailpointMode, Node, Options, WebhookEndpoint};
+use kindred_node::{EventOptions, FailpointMode, HealthHistory, Node, Options, WebhookEndpoint};
 use kindred_replica::Replicas;
 use kindred_store::engine::Error as StoreError;
 use kindred_store::log_writer::LogWriter;
@@ -134,6 +134,8 @@ pub(super) struct SimNode {
     sync_ms_max: Arc<AtomicU64>,
     rng: Arc<Mutex<StdRng>>,
     replicas: Mutex<Weak<Replicas>>,
+    /// That of the last process. It stands for the files beside the store.
+    health: Mutex<Option<Arc<HealthHistory>>>,
     runtime: Mutex<Option<Handle>>,
     transfers: Mutex<Option<UnboundedSender<String>>>,
     /// The terms that a fault has ended with a transfer. Unlike a handover, it gives the leader no time to prepare.
@@ -167,6 +169,7 @@ impl SimNode {
             sync_ms_max: Arc::default(),
             rng: Arc::new(Mutex::new(rng)),
             replicas: Mutex::default(),
+            health: Mutex::default(),
             runtime: Mutex::default(),
             transfers: Mutex::default(),
             forced_transfers: Mutex::default(),
@@ -192,6 +195,7 @@ impl SimNode {
     pub(super) fn replace_disk(&self, disk: Arc<SimEngine>) {
         *self.kill_switch.disk.lock() = disk;
         *self.damage.lock() = None;
+        *self.health.lock() = None;
     }
 
     /// Whether the process has died and the world has not cleaned it up yet.
@@ -250,6 +254,9 @@ impl SimNode {
             }
         };
         *self.replicas.lock() = Arc::downgrade(node.replicas());
+        if let Some(earlier) = self.health.lock().replace(node.health_history().clone()) {
+            node.health_history().restore(&earlier.changed_since(None).unwrap_or_default(), earlier.facts(), &[]);
+        }
         // As in `kindred serve`, a panic in a critical task ends the process.
         let exit_on_panic = async { self.kill_switch.die(ExitCause::Panic(critical.panicked().await)) };
         futures::future::join(exit_on_panic, self.handle_transfers(node.replicas(), &mut transfers)).await;

@@ -12,6 +12,7 @@ mod replication;
 mod resharding;
 mod shared_entries;
 mod tool;
+mod truth;
 mod watches;
 mod workload;
 mod world;

@@ -15,10 +15,11 @@
 //! A write without a reply is *unknown*, never absent: it may take effect at any time after its call, or never. The
 //! crate reads no clock; the recorder takes one as an argument.
 //!
-//! Start with [`history`], then [`timeline`] and [`checkers`]. [`raft`] and [`mod@search`] stand alone.
+//! Start with [`history`], then [`timeline`] and [`checkers`]. [`health`], [`raft`] and [`mod@search`] stand alone.
 
 pub mod checkers;
 mod counts;
+pub mod health;
 pub mod history;
 pub mod raft;
 pub mod report;

@@ -2,27 +2,21 @@
 //!
 //! `KINDRED_TEST_OUTAGES` makes a run longer, and `KINDRED_TEST_SEED` selects other outages.
 
-use std::ops::Range;
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use kindred_check::health::{Attempt, Claim, NOTICED_MS, Outage, Record, Statement};
 use kindred_client::{Client, LinkedDevice};
 use kindred_core::crypto::canonical::sha256;
 use kindred_reports::health::answer::{Answer, Scope, Verdict};
 use kindred_reports::moment::now_ms;
 use kindred_tests::{Cluster, REGIONS, TestUsers, run_long_test};
 use kindred_wire::pb::admin::v1::ListAccountsRequest;
-use kindred_wire::pb::status::v1::{Fault, JourneyState};
+use kindred_wire::pb::status::v1::JourneyState;
 use tokio::time::{sleep, timeout};
 
 use crate::support::{ctl, net, start_with_stable_leaders, wait_for};
 
-/// How long into an outage health may still deny it.
-const NOTICED_MS: u64 = 15_000;
-/// How long after users succeed again health may still say that they fail.
-const RECOVERED_MS: u64 = 60_000;
-/// How far a fault's start and end may be from the truth.
-const TIME_ERROR_MS: u64 = 10_000;
 /// How long a killed node may not have stored a count.
 const UNSAVED_MS: u64 = 5_000;
 const FIRST_CALM_MS: u64 = 20_000;
@@ -37,30 +31,6 @@ enum Kind {
     KillAll,
     /// Users must not be told of this one.
     KillOne,
-}
-
-#[derive(Debug)]
-struct Outage {
-    kind: Kind,
-    /// Until the nodes serve again.
-    during: Range<u64>,
-}
-
-/// One user's attempt to link a device.
-struct Attempt {
-    during: Range<u64>,
-    has_succeeded: bool,
-}
-
-/// What health said about the present, at some time between the call and its reply.
-#[derive(Debug)]
-struct Statement {
-    during: Range<u64>,
-    /// The public state of linking, then of signing in.
-    journeys: [JourneyState; 2],
-    /// The lead of `ctl health` and the console.
-    verdict: Verdict,
-    has_notice: bool,
 }
 
 fn setting(name: &str) -> u64 {
@@ -103,7 +73,7 @@ async fn cause_outages(cluster: &mut Cluster, plan: &[(Kind, u64)]) -> Vec<Outag
         }
         let end_ms = now_ms();
         cluster.wait_serving().await.unwrap();
-        outages.push(Outage { kind, during: start_ms..end_ms });
+        outages.push(Outage { during: start_ms..end_ms, breaks_linking: kind != Kind::KillOne });
         sleep(Duration::from_millis(CALM_MS)).await;
     }
     outages
@@ -120,59 +90,25 @@ async fn listen(operator: &Client, statements: &mut Vec<Statement>) -> ! {
     loop {
         let start_ms = now_ms();
         if let (Ok(summary), Ok(snapshot)) = tokio::join!(operator.health_summary(), operator.health(0)) {
-            let state = |name| summary.journeys.iter().find(|it| it.journey == name).unwrap().state();
-            statements.push(Statement {
-                during: start_ms..now_ms(),
-                journeys: ["linking", "signing_in"].map(state),
-                verdict: Answer::new(&snapshot.into(), Scope::Present).verdict,
-                has_notice: summary.incidents.iter().any(|it| it.message == NOTICE),
-            });
+            let mut say =
+                |interface, claim| statements.push(Statement { interface, during: start_ms..now_ms(), claim });
+            for journey in ["linking", "signing_in"] {
+                say(
+                    journey,
+                    match summary.journeys.iter().find(|it| it.journey == journey).unwrap().state() {
+                        JourneyState::Unspecified | JourneyState::Operational => Claim::Calm,
+                        JourneyState::Recovering => Claim::Recovering,
+                        JourneyState::Degraded | JourneyState::Outage => Claim::Failing,
+                    },
+                );
+            }
+            let is_critical = Answer::new(&snapshot.into(), Scope::Present).verdict == Verdict::Critical;
+            say("ctl health", if is_critical { Claim::Failing } else { Claim::Calm });
+            if summary.incidents.iter().any(|it| it.message == NOTICE) {
+                say(NOTICE, Claim::Failing);
+            }
         }
         sleep(Duration::from_secs(2)).await;
-    }
-}
-
-fn check_statements(statements: &[Statement], outages: &[Outage], attempts: &[Attempt]) {
-    let breaking = || outages.iter().filter(|outage| outage.kind != Kind::KillOne);
-    let recovered_ms = |outage: &Outage| {
-        let later = attempts.iter().filter(|it| it.has_succeeded && it.during.end > outage.during.end);
-        later.map(|it| it.during.end).min().expect("a user who succeeds after the outage")
-    };
-    let mut judged = [0, 0];
-    for it in statements {
-        let is_inside =
-            |outage: &Outage| it.during.start > outage.during.start + NOTICED_MS && it.during.end < outage.during.end;
-        let is_near = |outage: &Outage| {
-            it.during.end >= outage.during.start && it.during.start <= recovered_ms(outage) + RECOVERED_MS
-        };
-        if breaking().any(is_inside) {
-            assert!(it.journeys == [JourneyState::Outage; 2] && it.verdict == Verdict::Critical, "{it:?} {outages:?}");
-            judged[0] += 1;
-        } else if !breaking().any(is_near) {
-            let is_calm = it.journeys.iter().all(|state| *state < JourneyState::Degraded);
-            assert!(is_calm && it.verdict != Verdict::Critical && !it.has_notice, "{it:?} {outages:?}");
-            judged[1] += 1;
-        }
-    }
-    assert!(judged.iter().all(|count| *count > 0), "{judged:?}");
-    assert!(statements.iter().any(|it| it.has_notice), "users never saw the operator's message");
-    assert!(statements.iter().any(|it| it.journeys[0] == JourneyState::Recovering), "{statements:?}");
-}
-
-/// Every outage is reported with its times, and users are told of nothing else.
-fn check_faults(faults: &[Fault], outages: &[Outage]) {
-    let is_about = |fault: &Fault, outage: &Outage| {
-        fault.started_ms.abs_diff(outage.during.start) <= TIME_ERROR_MS
-            && fault.ended_ms.abs_diff(outage.during.end) <= TIME_ERROR_MS
-    };
-    for outage in outages {
-        let is_told = outage.kind != Kind::KillOne;
-        let is_reported = faults.iter().any(|it| is_about(it, outage) && it.journeys.is_empty() != is_told);
-        assert!(is_reported, "{outage:?} is not among {faults:#?}");
-    }
-    for fault in faults.iter().filter(|fault| !fault.journeys.is_empty()) {
-        let is_true = outages.iter().any(|outage| outage.kind != Kind::KillOne && is_about(fault, outage));
-        assert!(is_true, "{fault:#?} is none of {outages:?}");
     }
 }
 
@@ -207,12 +143,14 @@ async fn health_tells_the_truth(users_per_minute: u64) {
         both = async { tokio::join!(cause_outages(&mut cluster, &plan), futures::future::join_all(attempts)) } => both,
         never = listen(&operator, &mut statements) => never,
     };
-    check_statements(&statements, &outages, &attempts);
+    assert!(statements.iter().any(|it| it.interface == NOTICE), "users never saw the operator's message");
 
     let companions = count_companions(&operator).await;
     let is_unsaved = |attempt: &&Attempt| {
-        let killed = outages.iter().filter(|it| it.kind != Kind::FreezeTwo).map(|it| it.during.start);
-        killed.into_iter().any(|ms| attempt.during.start <= ms && ms < attempt.during.end + UNSAVED_MS)
+        let killed = outages.iter().zip(&plan).filter(|(_, (kind, _))| *kind != Kind::FreezeTwo);
+        killed
+            .map(|(it, _)| it.during.start)
+            .any(|ms| attempt.during.start <= ms && ms < attempt.during.end + UNSAVED_MS)
     };
     let possible = companions.saturating_sub(attempts.iter().filter(is_unsaved).count() as u64)..=companions;
     let report = wait_for("the report to count every link", async || {
@@ -221,7 +159,11 @@ async fn health_tells_the_truth(users_per_minute: u64) {
         if possible.contains(&linked) { Ok(report) } else { Err(format!("{linked}, not {possible:?}")) }
     })
     .await;
-    check_faults(&report.faults, &outages);
+    let reported = report.faults.iter();
+    let reported =
+        reported.map(|it| Outage { during: it.started_ms..it.ended_ms, breaks_linking: !it.journeys.is_empty() });
+    let record = Record { outages, attempts, statements };
+    assert_eq!(record.check(&Vec::from_iter(reported)), [""; 0], "{:?}\n{:#?}", record.outages, report.faults);
 }
 
 fn timeout_factor() -> u32 {
