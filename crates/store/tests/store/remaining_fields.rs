@@ -171,12 +171,13 @@ fn answers() -> Vec<Answer> {
     let code = CodeAnswer { ticket, requester, age_ms: 2, ttl_ms: 3, state: CodeState::Held };
     let accounts = [(true, false), (false, true)].map(|(is_locked, is_moving)| AccountSummary {
         id: account_id(),
-        name: "Ann".into(),
+        name: String::new(),
         sessions: 3,
         companions: 2,
         is_locked,
         is_moving,
     });
+    let named = AccountSummary { name: "Ann".into(), ..accounts[0].clone() };
     let page = AccountPage { accounts: accounts.into(), next: Some(account_id()), owned: Some(Slots::range(3..700)) };
     let compared = |verdict| Answer::Reconcile(Some(Comparison { account: samples::account().into(), verdict }.into()));
     let states = [StoredState::OtherSeq(3), StoredState::EndedBefore(samples::stub())];
@@ -206,6 +207,7 @@ fn answers() -> Vec<Answer> {
         Answer::Map(Some(ShardMap::initial(&["eu".to_owned()], 2).into())),
         Answer::Map(None),
         Answer::WrongShard,
+        Answer::ListAccounts(AccountPage { accounts: vec![named], next: None, owned: None }.into()),
     ]);
     all
 }
