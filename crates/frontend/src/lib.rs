@@ -30,11 +30,11 @@
 //! | `subsystems` | Builds the rows below, for the constructors of the rows above |
 //! | `health`, `tokens`, `watches` | Counts of pairings; signing keys; when a watch reads |
 //! | `activity`, `proofs`, `suspensions` | When sessions were last used; device proofs; unlinks during an outage |
-//! | `routing` | Reaching the shard of an account or a ticket |
+//! | `routing`, `ticket_notes` | Reaching the shard of an account or a ticket; what support can look up |
 //! | `admission`, `legacy` | Which calls run under load; what remains for old data |
 //! | `deadline`, `request` | The time that a call has left; principals, submissions and parts of replies |
 //! | `log_limiter`, `metrics`, `reflection` | Throttled logging; metric names; gRPC reflection |
-//! | `cache` | The bounded cache that the rows above use |
+//! | `cache`, `recent` | The bounded collections that the rows above use |
 
 mod account;
 mod activity;
@@ -56,6 +56,7 @@ mod multiplex;
 mod mutants;
 mod pairing;
 mod proofs;
+mod recent;
 pub mod reflection;
 mod request;
 mod revocations;
@@ -64,6 +65,7 @@ mod session;
 mod status;
 mod subsystems;
 mod suspensions;
+mod ticket_notes;
 mod token_issuer;
 pub mod tokens;
 mod watches;

@@ -22,8 +22,8 @@ pub const DETAILED_GROUPS_MAX: usize = 128;
 pub const GROUPS_MAX: usize = 512;
 /// Groups of users with all their labels in a snapshot, and as many with only their segment.
 pub const SNAPSHOT_GROUPS_MAX: usize = 1_024;
-/// Affected users who are counted exactly. A larger number is an estimate, with a standard error of 9%.
-pub const USER_HASHES_MAX: usize = 128;
+/// Affected users who are counted exactly. A larger number is an estimate, with a standard error of 4%.
+pub const USER_HASHES_MAX: usize = 512;
 /// Sample tickets of a fault.
 pub const SAMPLE_TICKETS_MAX: usize = 3;
 /// Faults that can be open at once.
@@ -55,13 +55,9 @@ pub const FAULT_QUIET_MS: u64 = 120_000;
 
 /// Time without progress after which a retryable error counts as a failure. It outlasts an election.
 pub const RETRY_GRACE_MS: u64 = 10_000;
-/// Retryable errors that wait for their grace period on one node. Beyond that, the oldest are counted early.
-pub const GRACE_ERRORS_MAX: usize = 32_768;
 /// Time in which a device counts as failed at most once.
 pub const REPEAT_MS: u64 = 1_000 * WINDOW_SECONDS_DEFAULT as u64;
-/// Keys in one set of recent attempts. Beyond that, the oldest are forgotten early.
-pub const RECENT_KEYS_MAX: usize = 65_536;
-/// Recent scans, and open handoffs, that one node follows for pairing health and for lookups.
+/// Recent scans, refused attempts and open handoffs that one node follows, of each kind.
 pub const FOLLOWED_MAX: usize = 65_536;
 
 /// Retention of health history.

@@ -60,7 +60,7 @@ pub(crate) fn add_events(sum: &mut Snapshot, other: &Snapshot) {
 }
 
 /// Several nodes may have recorded the same marker.
-pub(crate) fn add_marker(markers: &mut Vec<Marker>, marker: &Marker) {
+fn add_marker(markers: &mut Vec<Marker>, marker: &Marker) {
     if let Err(at) = markers.binary_search(marker) {
         markers.insert(at, marker.clone());
         markers.truncate(SNAPSHOT_EVENTS_MAX);
@@ -69,7 +69,7 @@ pub(crate) fn add_marker(markers: &mut Vec<Marker>, marker: &Marker) {
 
 /// Joins the sightings of one anomaly, and keeps the figures of the worst. One that names a group absorbs those from
 /// before the group was known.
-pub(crate) fn add_anomaly(anomalies: &mut Vec<Anomaly>, other: &Anomaly) {
+fn add_anomaly(anomalies: &mut Vec<Anomaly>, other: &Anomaly) {
     let is_near = |a: &Anomaly, b: &Anomaly| a.first_seen_ms <= b.last_seen_ms.saturating_add(EVENT_GAP_MS);
     let mut joined = other.clone();
     anomalies.retain(|known| {
@@ -89,7 +89,7 @@ pub(crate) fn add_anomaly(anomalies: &mut Vec<Anomaly>, other: &Anomaly) {
     anomalies.truncate(SNAPSHOT_EVENTS_MAX);
 }
 
-pub(crate) fn add_action(actions: &mut Vec<OperatorAction>, other: &OperatorAction) {
+fn add_action(actions: &mut Vec<OperatorAction>, other: &OperatorAction) {
     let is_same = |known: &&mut OperatorAction| {
         known.wall_ms.abs_diff(other.wall_ms) < EVENT_GAP_MS
             && (&known.operator, &known.method) == (&other.operator, &other.method)

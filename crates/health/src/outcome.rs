@@ -21,7 +21,6 @@ pub enum Outcome {
     RenewalRefused,
     /// Only stored history has it.
     RenewalStopped,
-
     /// The anomaly's step and reason describe it.
     Other,
 }

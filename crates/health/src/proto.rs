@@ -39,6 +39,18 @@ macro_rules! enums {
                 }
             }
         }
+
+        impl From<$name> for i32 {
+            fn from(value: $name) -> Self {
+                pb::$name::from(value).into()
+            }
+        }
+
+        impl From<i32> for $name {
+            fn from(value: i32) -> Self {
+                pb::$name::try_from(value).unwrap_or_default().into()
+            }
+        }
     )*};
 }
 
@@ -54,24 +66,54 @@ enums! {
         [SignIn, Open, Scan, Answer, Approve, Link, HistoryStart, History, Connect, StayLinked, SignOut];
     Severity, Notice => Unspecified, [Warning, Critical, Outage];
     FaultState, Active => Unspecified, [Recovering, Ended];
+    Advice, KeepSession => KeepSession, [Renew, Update, Wait, SwitchNetwork, Relink];
     SafeStep, Refresh => Refresh, [OtherBrowser, PrivateWindow, CheckClock, OtherNetwork];
     Cause, Unknown => Unknown,
         [LocalClock, LocalNetwork, LocalState, AppVersion, Platform, Region, Rollout, Account, Server];
 }
 
-/// Converts structs whose fields have the same names. A plain field also has the same type. Any other is followed by
-/// the functions that encode and decode it.
+/// Converts types that only wrap the type of a field.
+macro_rules! wrappers {
+    ($($name:ident($inner:ty)),*) => {$(
+        impl From<$name> for $inner {
+            fn from(value: $name) -> Self {
+                value.0
+            }
+        }
+
+        impl From<$inner> for $name {
+            fn from(value: $inner) -> Self {
+                Self(value)
+            }
+        }
+    )*};
+}
+
+wrappers!(Sources(BTreeMap<u32, u64>), Labels(String), Users(Vec<u32>));
+
+/// Converts structs whose fields have the same names: single values, then lists, then fields with the functions that
+/// encode and decode them.
 macro_rules! structs {
-    ($($name:ident as $message:ident { $($plain:ident),* ; $($field:ident: $encode:expr, $decode:expr;)* })*) => {$(
+    ($($name:ident as $message:ident {
+        $($single:ident),* $(; [$($list:ident),*])? $(; $field:ident: $encode:expr, $decode:expr)*
+    })*) => {$(
         impl From<$name> for pb::$message {
             fn from(value: $name) -> Self {
-                Self { $($plain: value.$plain,)* $($field: $encode(value.$field),)* }
+                Self {
+                    $($single: value.$single.into(),)*
+                    $($($list: convert_all(value.$list),)*)?
+                    $($field: $encode(value.$field),)*
+                }
             }
         }
 
         impl From<pb::$message> for $name {
             fn from(value: pb::$message) -> Self {
-                Self { $($plain: value.$plain,)* $($field: $decode(value.$field),)* }
+                Self {
+                    $($single: value.$single.into(),)*
+                    $($($list: convert_all(value.$list),)*)?
+                    $($field: $decode(value.$field),)*
+                }
             }
         }
     )*};
@@ -79,80 +121,44 @@ macro_rules! structs {
 
 structs! {
     Interval as Interval {
-        age_seconds, opened, linked, failed, unfinished, history_complete, history_failed, sign_outs;
+        age_seconds, opened, linked, failed, unfinished, history_complete, history_failed, sign_outs
     }
-    IncidentNotice as IncidentNotice { id, region, message; }
-    OperatorAction as OperatorAction { wall_ms, operator, method, detail, outcome, count; }
-    Evidence as Evidence { dimension, value, attempts, failures, other_attempts, other_failures, score; }
-    ReasonCount as ReasonCount {
-        reason, count;
-        stage: encode_enum::<_, pb::Stage>, decode_enum::<_, pb::Stage>;
-        sources: encode_sources, Sources;
-    }
+    IncidentNotice as IncidentNotice { id, region, message }
+    OperatorAction as OperatorAction { wall_ms, operator, method, detail, outcome, count }
+    Evidence as Evidence { dimension, value, attempts, failures, other_attempts, other_failures, score }
+    ReasonCount as ReasonCount { stage, reason, count, sources }
     Anomaly as Anomaly {
-        dimension, value, platform, reason, count, total, expected, window_seconds, first_seen_ms, last_seen_ms;
-        outcome: encode_enum::<_, pb::Outcome>, decode_enum::<_, pb::Outcome>;
-        step: encode_enum::<_, pb::Step>, decode_enum::<_, pb::Step>;
-        severity: encode_enum::<_, pb::Severity>, decode_enum::<_, pb::Severity>;
-        labels: encode_labels, Labels;
+        outcome, dimension, value, platform, reason, count, total, expected, window_seconds, first_seen_ms,
+        last_seen_ms, step, severity, labels
     }
-    Marker as Marker { wall_ms, subject, change; }
-    Difference as Difference { dimension, value, affected_percent, others_percent; }
+    Marker as Marker { wall_ms, subject, change }
+    Difference as Difference { dimension, value, affected_percent, others_percent }
     Fault as Fault {
-        id, started_ms, detected_ms, last_seen_ms, last_loss_ms, ended_ms, cause, next_step, users, tickets,
-        window_seconds, fact, subject, regions;
-        journeys: encode_journeys, decode_journeys;
-        state: encode_enum::<_, pb::FaultState>, decode_enum::<_, pb::FaultState>;
-        severity: encode_enum::<_, pb::Severity>, decode_enum::<_, pb::Severity>;
-        symptoms: convert_all, convert_all;
-        differences: convert_all, convert_all;
-        user_hashes: encode_users, Users;
+        id, state, severity, started_ms, detected_ms, last_seen_ms, last_loss_ms, ended_ms, cause, next_step, users,
+        tickets, user_hashes, window_seconds, fact, subject, regions;
+        [symptoms, differences];
+        journeys: encode_journeys, decode_journeys
     }
-    Loss as Loss {
-        reason, count, other_users, tickets, first_ms, last_ms, declined;
-        user_hashes: encode_users, Users;
-        sources: encode_sources, Sources;
-    }
-    StepCount as StepCount {
-        succeeded, durations, last_success_ms, routine;
-        step: encode_enum::<_, pb::Step>, decode_enum::<_, pb::Step>;
-        losses: convert_all, convert_all;
-        reports: convert_all, convert_all;
-    }
-    UserGroup as UserGroup {
-        ;
-        labels: encode_labels, Labels;
-        steps: convert_all, convert_all;
-    }
-    StepTotal as StepTotal {
-        succeeded, lost;
-        step: encode_enum::<_, pb::Step>, decode_enum::<_, pb::Step>;
-    }
-    StepInterval as StepInterval {
-        age_seconds;
-        steps: convert_all, convert_all;
-    }
+    Loss as Loss { reason, count, user_hashes, other_users, sources, tickets, first_ms, last_ms, declined }
+    StepCount as StepCount { step, succeeded, durations, last_success_ms, routine; [losses, reports] }
+    UserGroup as UserGroup { labels; [steps] }
+    StepTotal as StepTotal { step, succeeded, lost }
+    StepInterval as StepInterval { age_seconds; [steps] }
     Segment as Segment {
-        region, platform, app_version, policy_version, home_region, approver_platform, approver_app_version,
+        region, platform, app_version, policy_version, cohort, home_region, approver_platform, approver_app_version,
         opened, opened_by_code, scanned, scans_due, approved, linked, history_begun, history_complete;
-        cohort: encode_enum::<_, pb::Cohort>, decode_enum::<_, pb::Cohort>;
-        failures: convert_all, convert_all;
-        declined: convert_all, convert_all;
-        unfinished: convert_all, convert_all;
-        latency: encode_latency, decode_latency;
+        [failures, declined, unfinished];
+        latency: encode_latency, decode_latency
     }
     Report as DiagnoseRequest {
-        error, region, platform, app_version, clock_offset_ms, policy_version, scope, home_region, approver_platform,
-        approver_app_version;
-        stage: encode_enum::<_, pb::Stage>, decode_enum::<_, pb::Stage>;
+        stage, error, region, platform, app_version, clock_offset_ms, policy_version, scope, home_region,
+        approver_platform, approver_app_version
     }
     Diagnosis as DiagnoseReply {
-        subject, message, is_partial, device;
-        cause: encode_enum::<_, pb::Cause>, decode_enum::<_, pb::Cause>;
-        advice: encode_advice, decode_advice;
-        steps: encode_steps, decode_steps;
-        evidence: convert_all, convert_all;
-        incidents: convert_all, convert_all;
+        cause, subject, message, is_partial, device;
+        [evidence, incidents];
+        advice: convert_all, decode_known::<Advice>;
+        steps: convert_all, decode_known::<SafeStep>
     }
 }
 
@@ -170,7 +176,7 @@ impl From<pb::Baseline> for Baseline {
 
 impl From<JourneyStatus> for pb::JourneyStatus {
     fn from(JourneyStatus { journey, state }: JourneyStatus) -> Self {
-        Self { journey: journey.name().to_owned(), state: encode_enum::<_, pb::JourneyState>(state) }
+        Self { journey: journey.name().to_owned(), state: state.into() }
     }
 }
 
@@ -249,69 +255,16 @@ fn decode_journeys(names: Vec<String>) -> Vec<Journey> {
     names.iter().filter_map(|name| Journey::from_name(name)).collect()
 }
 
-fn encode_enum<T, P: From<T> + Into<i32>>(value: T) -> i32 {
-    P::from(value).into()
-}
-
-fn decode_enum<T: From<P>, P: TryFrom<i32> + Default>(value: i32) -> T {
-    P::try_from(value).unwrap_or_default().into()
-}
-
-fn encode_sources(sources: Sources) -> BTreeMap<u32, u64> {
-    sources.0
-}
-
-fn encode_labels(labels: Labels) -> String {
-    labels.0
-}
-
-fn encode_users(users: Users) -> Vec<u32> {
-    users.0
-}
-
-fn encode_steps(steps: Vec<SafeStep>) -> Vec<i32> {
-    steps.into_iter().map(encode_enum::<_, pb::SafeStep>).collect()
-}
-
-fn decode_steps(steps: Vec<i32>) -> Vec<SafeStep> {
-    steps.into_iter().filter_map(|step| pb::SafeStep::try_from(step).ok()).map(Into::into).collect()
+/// Omits the values that this release does not know.
+fn decode_known<T: From<i32> + Into<i32>>(values: Vec<i32>) -> Vec<T> {
+    values.into_iter().filter(|value| T::from(*value).into() == *value).map(T::from).collect()
 }
 
 fn encode_latency(latency: BTreeMap<Stage, Vec<u64>>) -> Vec<pb::StageLatency> {
-    let histogram = |(stage, buckets)| pb::StageLatency { stage: encode_enum::<Stage, pb::Stage>(stage), buckets };
+    let histogram = |(stage, buckets): (Stage, _)| pb::StageLatency { stage: stage.into(), buckets };
     latency.into_iter().map(histogram).collect()
 }
 
 fn decode_latency(latency: Vec<pb::StageLatency>) -> BTreeMap<Stage, Vec<u64>> {
     latency.into_iter().map(|histogram| (histogram.stage().into(), histogram.buckets)).collect()
-}
-
-fn encode_advice(advice: Vec<Advice>) -> Vec<i32> {
-    advice.into_iter().map(encode_enum::<_, pb::Advice>).collect()
-}
-
-impl From<Advice> for pb::Advice {
-    fn from(advice: Advice) -> Self {
-        match advice {
-            Advice::KeepSession => Self::KeepSession,
-            Advice::Renew => Self::Renew,
-            Advice::Update => Self::Update,
-            Advice::Wait => Self::Wait,
-            Advice::SwitchNetwork => Self::SwitchNetwork,
-            Advice::Relink => Self::Relink,
-        }
-    }
-}
-
-fn decode_advice(advice: Vec<i32>) -> Vec<Advice> {
-    let known = |value: i32| match pb::Advice::try_from(value).ok()? {
-        pb::Advice::Unspecified => None,
-        pb::Advice::KeepSession => Some(Advice::KeepSession),
-        pb::Advice::Renew => Some(Advice::Renew),
-        pb::Advice::Update => Some(Advice::Update),
-        pb::Advice::Wait => Some(Advice::Wait),
-        pb::Advice::SwitchNetwork => Some(Advice::SwitchNetwork),
-        pb::Advice::Relink => Some(Advice::Relink),
-    };
-    advice.into_iter().filter_map(known).collect()
 }

@@ -49,11 +49,9 @@ pub struct Snapshot {
     pub anomalies: Vec<Anomaly>,
     /// Oldest first.
     pub operator_actions: Vec<OperatorAction>,
-
     pub groups: Vec<UserGroup>,
     /// In history, whose `groups` have no details: the totals of each detail.
     pub label_totals: Vec<UserGroup>,
-
     /// Oldest first, as are the lists below.
     pub faults: Vec<Fault>,
     pub markers: Vec<Marker>,
@@ -162,7 +160,6 @@ pub struct Anomaly {
 /// A deployment, a restart, or a notice to users.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Marker {
     pub wall_ms: u64,
     /// Such as `node NAME` or `gateway NAME`.

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use kindred_core::crypto::canonical::sha256;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::SOURCES_MAX;
@@ -23,6 +24,19 @@ impl TryFrom<BTreeMap<String, u64>> for Sources {
     fn try_from(counts: BTreeMap<String, u64>) -> Result<Self, Self::Error> {
         counts.into_iter().map(|(hash, count)| Ok((hash.parse()?, count))).collect::<Result<_, _>>().map(Self)
     }
+}
+
+pub fn hash(parts: &[&[u8]]) -> u64 {
+    sha256(parts).0.first_chunk().map_or(0, |head| u64::from_be_bytes(*head))
+}
+
+/// Nodes and gateways use the same hashes, so that a user whom both refuse counts once.
+pub fn of_account(id: &[u8]) -> u32 {
+    account(hash(&[b"account source", id]))
+}
+
+pub fn of_address(prefix: &[u8]) -> u32 {
+    address(hash(&[b"address source", prefix]))
 }
 
 pub fn account(hash: u64) -> u32 {

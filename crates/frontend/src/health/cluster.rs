@@ -1,16 +1,13 @@
-//! Merges the counts and the facts of all nodes. A node that does not answer in time is named as missing, and
-//! never fails a call.
+//! Merges the counts and the facts of all nodes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared, join, join_all, join3};
 use kindred_core::env::Env;
-
 use kindred_health::analysis::Analysis;
-
 use kindred_health::facts::Table;
 use kindred_health::faults::{self, Fault, FaultState};
 use kindred_health::guardrail::{ArmCounts, TrialCounts};
@@ -22,13 +19,11 @@ use kindred_health::snapshot::{Anomaly, Baseline, IncidentNotice, Marker, Snapsh
 use kindred_health::sources::Sources;
 use kindred_health::summary::Summary;
 use kindred_wire::gateways::clock_offset_ms;
-use kindred_wire::routing::health::{
-    Arm, ArmTotals, HealthObserver as _, HealthReply, HealthRequest, Period, TicketNote,
-};
+use kindred_wire::routing::health::{Arm, ArmTotals, HealthRequest, Period, TicketNote};
 use parking_lot::Mutex;
 
 use super::history::off_worker;
-use super::monitor::Monitor;
+use super::monitor::{Monitor, Replies};
 use crate::routing::ShardRouter;
 
 /// How long public calls share one fetch. It exceeds a peer's timeout, so only one fetch is in flight.
@@ -38,8 +33,6 @@ const BASELINE_CACHED_MS: u64 = 20_000;
 /// How long a fault stays among the present's after its end.
 const LISTED_MS: u64 = 1_000 * WINDOW_SECONDS_MAX as u64;
 
-/// The replies by node, including this one's, and the names of the nodes that gave none.
-type Replies = (BTreeMap<String, HealthReply>, Vec<String>);
 type Fetch<T> = Shared<BoxFuture<'static, Arc<T>>>;
 
 /// The latest fetch of something, after the time at which it expires.
@@ -89,7 +82,8 @@ impl ClusterHealth {
     }
 
     async fn snapshot(&self, window_seconds: u32) -> Snapshot {
-        let (replies, nodes_missing) = self.ask_all(HealthRequest { window_seconds, ..Default::default() }).await;
+        let (replies, nodes_missing) =
+            self.monitor.ask_all(HealthRequest { window_seconds, ..Default::default() }).await;
         let nodes_reporting = replies.keys().cloned().collect();
         let parts: Vec<_> = replies.into_values().filter_map(|reply| reply.snapshot).map(Snapshot::from).collect();
         // The median, so that one wrong clock neither ends a fault nor keeps it open.
@@ -162,7 +156,8 @@ impl ClusterHealth {
     async fn exchange_records(&self, request: HealthRequest) -> (Vec<Fault>, Replies) {
         let known_facts = self.monitor.facts.lock().sequences();
         let sent_ms = self.monitor.counts.now_ms();
-        let (mut replies, missing) = self.ask_all(HealthRequest { wants_faults: true, known_facts, ..request }).await;
+        let (mut replies, missing) =
+            self.monitor.ask_all(HealthRequest { wants_faults: true, known_facts, ..request }).await;
         let now_ms = self.monitor.counts.now_ms();
         let mut inferred = Vec::new();
         for reply in replies.values_mut() {
@@ -177,7 +172,8 @@ impl ClusterHealth {
     fn baseline(self: &Arc<Self>) -> Fetch<Baseline> {
         let health = self.clone();
         self.cached(&self.baseline, BASELINE_CACHED_MS, async move {
-            let (replies, _) = health.ask_all(HealthRequest { wants_baseline: true, ..Default::default() }).await;
+            let (replies, _) =
+                health.monitor.ask_all(HealthRequest { wants_baseline: true, ..Default::default() }).await;
             merge_baselines(replies.into_values().filter_map(|reply| reply.baseline).map(Baseline::from))
         })
     }
@@ -240,13 +236,13 @@ impl ClusterHealth {
 
     /// What each node remembers of the tickets that `request` selects.
     pub(crate) async fn ticket_notes(&self, request: HealthRequest) -> Vec<TicketNote> {
-        self.ask_all(request).await.0.into_values().flat_map(|reply| reply.tickets).collect()
+        self.monitor.ask_all(request).await.0.into_values().flat_map(|reply| reply.tickets).collect()
     }
 
     /// Returns the outcomes of a rollout stage since it began.
     pub(crate) async fn trial_counts(&self, rollout: u64, stage: u8) -> TrialCounts {
         let arms = [true, false].map(|is_candidate| Arm { rollout, stage: stage.into(), is_candidate }).to_vec();
-        let (replies, nodes_missing) = self.ask_all(HealthRequest { arms, ..Default::default() }).await;
+        let (replies, nodes_missing) = self.monitor.ask_all(HealthRequest { arms, ..Default::default() }).await;
         let mut counts = TrialCounts { nodes_missing, ..TrialCounts::default() };
         for reply in replies.into_values() {
             for (sum, totals) in [&mut counts.candidate, &mut counts.control].into_iter().zip(reply.arms) {
@@ -254,22 +250,6 @@ impl ClusterHealth {
             }
         }
         counts
-    }
-
-    pub(super) async fn ask_all(&self, request: HealthRequest) -> Replies {
-        let peers: Vec<String> = self.router.shards().health_peers().into_keys().collect();
-        let asks: Vec<_> =
-            peers.iter().map(|peer| self.router.shards().peer_health(peer.clone(), request.clone())).collect();
-        let answers = join_all(asks).await;
-        let mut replies = BTreeMap::from([(self.router.shards().node_name(), self.monitor.answer(request))]);
-        let mut missing = Vec::new();
-        for (peer, answer) in peers.into_iter().zip(answers) {
-            match answer {
-                Some(reply) => drop(replies.insert(peer, reply)),
-                None => missing.push(peer),
-            }
-        }
-        (replies, missing)
     }
 }
 

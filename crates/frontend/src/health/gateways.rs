@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use futures::future::join_all;
 use kindred_core::env::Env;
 use kindred_health::facts::{Fact, FactKind};
+use kindred_health::snapshot::Snapshot;
 use kindred_health::steps::{Journey, UserGroup};
 use kindred_wire::gateways::{REPORT_INTERVAL_MS, clock_offset_ms};
 use kindred_wire::pb::status::v1::{GatewayReport, GatewayState, ListGatewaysReply};
@@ -71,7 +72,9 @@ impl Gateways {
         }
         let is_stopping = report.stopped_ms > 0;
         let news = self.with_roster(|roster| roster.receive(report, node));
-        news.markers.iter().for_each(|marker| self.counts.record_marker(marker));
+        if !news.markers.is_empty() {
+            self.counts.record_events(Snapshot { markers: news.markers, ..Snapshot::default() });
+        }
         if news.is_new_batch && !groups.is_empty() {
             self.counts.record_groups(groups);
         }

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::counting::counts::Counts;
-use super::ticket_log::TicketLog;
+use crate::ticket_notes::TicketNotes;
 
 const COPY_INTERVAL: Duration = Duration::from_secs(5);
 /// Old records are downsampled at every this many intervals.
@@ -34,7 +34,7 @@ pub struct HealthHistory {
     shards: Weak<dyn Shards>,
     counts: Arc<Counts>,
     facts: Arc<Mutex<Table>>,
-    tickets: Arc<TicketLog>,
+    tickets: Arc<TicketNotes>,
     history: Mutex<History>,
     /// After the time at which it expires.
     baseline: Mutex<(u64, Baseline)>,
@@ -45,7 +45,7 @@ impl HealthHistory {
         shards: &Arc<dyn Shards>,
         counts: Arc<Counts>,
         facts: Arc<Mutex<Table>>,
-        tickets: Arc<TicketLog>,
+        tickets: Arc<TicketNotes>,
     ) -> Self {
         let (history, baseline) = Default::default();
         Self { node: shards.node_name(), shards: Arc::downgrade(shards), counts, facts, tickets, history, baseline }

@@ -13,8 +13,6 @@ mod gateway_roster;
 pub(crate) mod gateways;
 pub(crate) mod history;
 pub(crate) mod monitor;
-mod refusals;
-pub(crate) mod ticket_log;
 
 /// The platform of the OpenID Connect provider's sessions. Each is one login to an app, so it gets no history, and
 /// another like it is no sign of a lost session.

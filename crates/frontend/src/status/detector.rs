@@ -7,6 +7,7 @@ use kindred_health::facts::{Fact, FactKind};
 use kindred_health::faults::{Fault, FaultState, Severity};
 use kindred_health::limits::WINDOW_SECONDS_DEFAULT;
 use kindred_health::outcome::Outcome;
+use kindred_health::snapshot::{Marker, Snapshot};
 use kindred_health::steps::{Journey, Success, totals};
 use kindred_health::summary::has_succeeded_during;
 use kindred_wire::pb::status::v1::ListGatewaysReply;
@@ -14,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use crate::health::cluster::{ClusterHealth, Recent};
-use crate::health::monitor::Monitor;
+use crate::health::monitor::{Monitor, RELEASE};
 use crate::health::{facts, gateways};
 use crate::metrics;
 use crate::routing::ShardRouter;
@@ -47,7 +48,9 @@ impl Detector {
     }
 
     pub(crate) async fn run(self) {
-        self.monitor.record_start();
+        let Monitor { counts, node, .. } = &*self.monitor;
+        let start = Marker::new(counts.now_ms(), format!("node {node}"), format!("started with release {RELEASE}"));
+        counts.record_events(Snapshot { markers: vec![start], ..Snapshot::default() });
         futures::future::join(self.observe(), self.detect()).await;
     }
 
@@ -83,7 +86,11 @@ impl Detector {
             }
             if is_due {
                 recent = self.health.recent().await;
-                recent.anomalies.iter().for_each(|anomaly| self.monitor.counts.record_anomaly(anomaly));
+                if !recent.anomalies.is_empty() {
+                    self.monitor
+                        .counts
+                        .record_events(Snapshot { anomalies: recent.anomalies.clone(), ..Snapshot::default() });
+                }
             }
             let (current, listed) = futures::future::join(self.health.faults(), self.monitor.gateways.list()).await;
             *self.gateway_facts.lock() = gateways::facts(&listed, lacks_gateways(&current, &recent));
@@ -106,7 +113,7 @@ impl Detector {
 
     fn record(&self, fault: &Fault) {
         if !fault.is_fact() || !fault.journeys.is_empty() {
-            self.monitor.counts.record_fault(fault);
+            self.monitor.counts.record_events(Snapshot { faults: vec![fault.clone()], ..Snapshot::default() });
         }
     }
 }

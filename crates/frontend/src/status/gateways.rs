@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use kindred_core::env::Env;
 use kindred_health::limits::{FACT_LOG_BYTES_MAX, LABEL_BYTES_MAX, USER_HASHES_MAX};
-
 use kindred_health::steps::labels::{APP_LABEL_PREFIX, APP_VERSION, APPROVER_PREFIX, GATEWAY, PLATFORM, label};
 use kindred_health::steps::{GatewayRefusal, Labels, UserGroup};
 use kindred_wire::gateways::{REPORT_BYTES_MAX, REPORT_ENTRIES_MAX, report_text};

@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use kindred_health::facts::Log;
-
 use kindred_wire::calls::REQUEST_BYTES_MAX;
 use kindred_wire::gateways::{REPORT_BYTES_MAX, REPORT_INTERVAL_MS, clock_offset_ms, report_text};
 use kindred_wire::pb::status::v1 as pb;

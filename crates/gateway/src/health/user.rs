@@ -5,7 +5,6 @@ use std::net::IpAddr;
 use http::HeaderMap;
 use http::header::{ORIGIN, USER_AGENT};
 use kindred_admission::AddressPrefix;
-use kindred_core::crypto::canonical::sha256;
 use kindred_health::sources;
 use kindred_health::steps::labels::{APP_VERSION, APPROVER_PREFIX, GATEWAY, PLATFORM};
 use kindred_health::steps::{Attempt, Labels, Step};
@@ -43,17 +42,10 @@ impl User<'_> {
         Some(labels)
     }
 
-    /// The hashes equal those of the nodes, so that a user whom both refuse counts once.
     pub(super) fn attempt(&self) -> Attempt {
-        let prefix = AddressPrefix::of(self.address);
-        let address = sources::address(hash(b"address source", prefix.as_bytes()));
-        let account = self.account.map(|account| sources::account(hash(b"account source", account)));
-        Attempt::new(&Vec::from_iter(account.into_iter().chain([address])), &[])
+        let address = sources::of_address(AddressPrefix::of(self.address).as_bytes());
+        Attempt::new(&Vec::from_iter(self.account.map(sources::of_account).into_iter().chain([address])), &[])
     }
-}
-
-fn hash(purpose: &[u8], value: &[u8]) -> u64 {
-    sha256(&[purpose, value]).0.first_chunk().map_or(0, |head| u64::from_be_bytes(*head))
 }
 
 pub(crate) fn client_app(headers: &HeaderMap) -> Option<App> {

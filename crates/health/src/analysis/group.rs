@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use crate::diagnosis::Cause;
-
 use crate::steps::labels::{self, APP_LABEL_PREFIX, APPROVER_PREFIX, OTHER, UNKNOWN};
 use crate::steps::{Labels, UserGroup};
 

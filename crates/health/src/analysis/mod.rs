@@ -14,7 +14,6 @@ use self::measure::Measure;
 use self::regression::{Excess, Regression};
 use self::sample::{Sample, Suspect};
 use self::weights::Weights;
-
 use crate::outcome::sum;
 use crate::snapshot::Snapshot;
 use crate::steps::{GatewayRefusal, Journey, Loss, Step, StepCount, UserGroup, labels};
@@ -49,7 +48,6 @@ const DOMINANT_SHARE: f64 = 1.0 / 3.0;
 /// A snapshot and its models, which are fitted on first use.
 pub struct Analysis {
     pub snapshot: Snapshot,
-
     pub(crate) names: Names,
     /// The key of each of the snapshot's groups, of its baseline's groups and of its baseline's label totals.
     keys: [Vec<Group>; 3],

@@ -3,7 +3,6 @@
 //! docs/design/health.md explains the method.
 
 mod rates;
-
 pub(crate) mod sign_outs;
 mod streaks;
 mod unscanned;
@@ -26,7 +25,6 @@ pub(crate) struct Finding {
     /// The sum of its losses. `first_ms` is the estimated start of the fault.
     pub(crate) losses: Loss,
     pub(crate) differences: Vec<Difference>,
-
     /// The shortest window that shows it.
     pub(crate) window_seconds: u32,
 }

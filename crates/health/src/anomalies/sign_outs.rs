@@ -7,7 +7,6 @@ use super::{Finding, GAIN_MIN};
 use crate::analysis::{Analysis, has_subsided, poisson_gain};
 use crate::faults::{Difference, Severity};
 use crate::outcome::sum;
-
 use crate::snapshot::Anomaly;
 use crate::steps::labels::{self, APP_VERSION, APPROVER_PREFIX, OPERATOR, OTHER, PLATFORM, UNKNOWN};
 use crate::steps::{Labels, Loss, Step, UserGroup};

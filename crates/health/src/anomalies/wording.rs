@@ -9,7 +9,6 @@ use crate::analysis::group::cause_of;
 use crate::analysis::measure::{REPORTED, SLOW};
 use crate::diagnosis::{Cause, is_server_error};
 use crate::outcome::Outcome;
-
 use crate::snapshot::Anomaly;
 use crate::steps::labels::{self, APP_LABEL_PREFIX, APPROVER_PREFIX, OPERATOR};
 use crate::steps::{GatewayRefusal, Journey, LossReason, Step};

@@ -22,7 +22,6 @@ pub(super) enum ErrorKind {
     Slip,
     /// Either the user was too slow, or the scan or the approval was lost.
     Expired,
-
     Server,
     /// Any other refusal.
     Refused,

@@ -21,7 +21,6 @@ use crate::analysis::{Analysis, COMPANION};
 pub use crate::analysis::{CELLS_MAX, FAULTS_MAX};
 use crate::anomalies::sign_outs;
 use crate::faults::{Fault, FaultState, Severity, open_worst_first};
-
 use crate::snapshot::{Anomaly, IncidentNotice, Snapshot, Stage};
 use crate::steps::labels::APPROVER_PREFIX;
 use crate::steps::{Journey, Labels, Step};
@@ -40,16 +39,11 @@ const SAME_ERROR_SHARE_MIN: f64 = 0.25;
 
 /// Returns the most likely cause of the failure in `report`, the figures behind it, and advice.
 pub fn diagnose(snapshot: &Snapshot, report: &Report) -> Diagnosis {
-    diagnose_recent(&[&Analysis::new(snapshot.clone())], report)
+    diagnose_client(&[&Analysis::new(snapshot.clone())], &snapshot.faults, report, &Labels::default())
 }
 
-/// Like [`diagnose`], from windows that all end now, shortest first. A fresh fault is then not diluted by earlier
-/// successes, a small one gets a large sample, and a past one is forgotten as soon as there is newer evidence.
-pub fn diagnose_recent(windows: &[&Analysis], report: &Report) -> Diagnosis {
-    diagnose_client(windows, windows.first().map_or(&[], |it| &it.snapshot.faults), report, &Labels::default())
-}
-
-/// Like [`diagnose_recent`], with the records of `faults`, for a client that also has the labels in `details`.
+/// Like [`diagnose`], for a client that also has the labels in `details`. The `windows` all end now, shortest first. A
+/// fresh fault is then not diluted by earlier successes, and a small one gets a large sample.
 pub fn diagnose_client(windows: &[&Analysis], faults: &[Fault], report: &Report, details: &Labels) -> Diagnosis {
     let empty = Analysis::default();
     let snapshot = &windows.first().copied().unwrap_or(&empty).snapshot;
@@ -259,7 +253,6 @@ fn conclude(
         _ if report.error.trim() == Reason::CodeMismatch.name() => own,
         (Cause::LocalClock | Cause::LocalNetwork | Cause::LocalState, Some(wider)) => wider.despite(&own, kind),
         (Cause::Unknown, Some(wider)) => wider,
-
         _ => own,
     }
 }

@@ -78,7 +78,6 @@ pub struct Diagnosis {
 /// Something that a user can try without risk to any session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
-#[non_exhaustive]
 pub enum SafeStep {
     Refresh,
     OtherBrowser,

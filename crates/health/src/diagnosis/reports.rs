@@ -6,7 +6,6 @@ use crate::analysis::Analysis;
 use crate::analysis::group::{APPROVER_PLATFORM, PLATFORM};
 use crate::analysis::measure::{Kind, Measure};
 use crate::outcome::sum;
-
 use crate::snapshot::Stage;
 use crate::steps::{Labels, Step, labels};
 

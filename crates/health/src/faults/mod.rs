@@ -25,7 +25,6 @@ const RACE_MS: u64 = 10_000;
 /// Who needs to know of a fault.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Severity {
     /// Only operators see it. Users may not be affected.
     #[default]
@@ -47,7 +46,6 @@ impl Severity {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum FaultState {
     #[default]
     Active,
@@ -65,7 +63,6 @@ impl FaultState {
 /// `kindred.status.v1.Fault` describes the fields.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Fault {
     pub id: String,
     pub state: FaultState,
@@ -125,7 +122,6 @@ impl Fault {
 /// A label that is more common among the affected users than among the rest.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Difference {
     pub dimension: String,
     pub value: String,

@@ -7,7 +7,6 @@
 //! most [`HISTORY_BYTES_MAX`].
 
 mod baseline;
-
 #[cfg(test)]
 mod tests;
 
@@ -25,7 +24,6 @@ use crate::limits::{
 use crate::merge;
 use crate::outcome::sum;
 use crate::snapshot::Snapshot;
-
 use crate::steps::{GroupTable, Labels, Loss, StepCount, UserGroup, totals};
 
 const MINUTE_MS: u64 = 1_000 * LONG_INTERVAL_SECONDS as u64;
@@ -234,12 +232,9 @@ fn encode(node: &str, counts: &Snapshot) -> Vec<u8> {
             taken_at_ms: counts.taken_at_ms,
             window_seconds: counts.window_seconds,
             nodes_reporting: vec![node.to_owned()],
-
             step_series: counts.step_series.clone(),
-
             faults: counts.faults.iter().rev().take(named_max.max(4)).cloned().collect(),
             markers: counts.markers.iter().take(named_max.max(8)).cloned().collect(),
-
             anomalies: counts.anomalies.iter().take(named_max.max(8)).cloned().collect(),
             operator_actions: counts.operator_actions.iter().take(named_max.max(8)).cloned().collect(),
             ..Snapshot::default()

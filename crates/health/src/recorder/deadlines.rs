@@ -1,39 +1,49 @@
-//! Attempts at the steps whose losses are silences.
-//!
-//! Such an attempt counts at its deadline, even if it succeeded at once. Otherwise the last window before a quiet night
-//! would hold only the losses.
+//! Values that each fall due at a time of their own.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::limits::FOLLOWED_MAX;
 
 pub struct Deadlines<K, T> {
-    attempts: BTreeMap<K, Box<T>>,
+    values: BTreeMap<K, (u64, Box<T>)>,
     due: BTreeSet<(u64, K)>,
 }
 
 impl<K, T> Default for Deadlines<K, T> {
     fn default() -> Self {
-        Self { attempts: BTreeMap::new(), due: BTreeSet::new() }
+        Self { values: BTreeMap::new(), due: BTreeSet::new() }
     }
 }
 
-impl<K: Ord + Copy, T> Deadlines<K, T> {
-    /// Beyond the limit, an attempt is not counted.
-    pub fn insert(&mut self, key: K, due_ms: u64, attempt: T) {
-        if self.attempts.len() < FOLLOWED_MAX && self.attempts.insert(key, Box::new(attempt)).is_none() {
-            self.due.insert((due_ms, key));
+impl<K: Ord + Clone, T> Deadlines<K, T> {
+    /// Returns the value if there is no room for it, or if its key has one already.
+    pub fn insert(&mut self, key: K, due_ms: u64, value: T) -> Option<T> {
+        if self.values.len() >= FOLLOWED_MAX || self.values.contains_key(&key) {
+            return Some(value);
         }
+        self.due.insert((due_ms, key.clone()));
+        self.values.insert(key, (due_ms, Box::new(value)));
+        None
     }
 
     pub fn get_mut(&mut self, key: &K) -> Option<&mut T> {
-        self.attempts.get_mut(key).map(Box::as_mut)
+        self.values.get_mut(key).map(|(_, value)| value.as_mut())
     }
 
-    /// Removes an attempt whose deadline has passed, and returns it after that deadline and its key.
+    pub fn remove(&mut self, key: &K) -> Option<T> {
+        let (due_ms, value) = self.values.remove(key)?;
+        self.due.remove(&(due_ms, key.clone()));
+        Some(*value)
+    }
+
+    /// The earliest deadline and its key, if it has passed.
+    pub fn next_due(&self, now_ms: u64) -> Option<(u64, K)> {
+        self.due.first().filter(|(due_ms, _)| *due_ms <= now_ms).cloned()
+    }
+
+    /// Removes [`Self::next_due`], and returns it with its value.
     pub fn take_due(&mut self, now_ms: u64) -> Option<(u64, K, T)> {
-        self.due.first().filter(|(due_ms, _)| *due_ms <= now_ms)?;
-        let (due_ms, key) = self.due.pop_first()?;
-        Some((due_ms, key, *self.attempts.remove(&key)?))
+        let (due_ms, key) = self.next_due(now_ms)?;
+        self.remove(&key).map(|value| (due_ms, key, value))
     }
 }

@@ -3,7 +3,6 @@
 //! **Invariant:** memory does not depend on what clients send, and no count is lost to the limit on groups.
 
 mod deadlines;
-pub mod retries;
 #[cfg(test)]
 mod tests;
 mod windows;
@@ -11,9 +10,8 @@ mod windows;
 pub use deadlines::Deadlines;
 pub use windows::Windows;
 
-use crate::faults::{self, Fault};
 use crate::merge;
-use crate::snapshot::{Anomaly, Marker, OperatorAction, Snapshot};
+use crate::snapshot::Snapshot;
 use crate::sources::Sources;
 use crate::steps::{Attempt, Labels, Step, StepResult, UserGroup, Users};
 
@@ -47,26 +45,11 @@ impl Recorder {
         }
     }
 
-    /// Keeps the present state of a fault for the history, which names no user.
-    pub fn record_fault(&mut self, now_ms: u64, fault: &Fault) {
-        let fault = Fault { user_hashes: Users::default(), ..fault.clone() };
-        self.record_event(now_ms, |events| faults::add(&mut events.faults, &fault));
-    }
-
-    pub fn record_marker(&mut self, now_ms: u64, marker: &Marker) {
-        self.record_event(now_ms, |events| merge::add_marker(&mut events.markers, marker));
-    }
-
-    pub fn record_anomaly(&mut self, now_ms: u64, anomaly: &Anomaly) {
-        self.record_event(now_ms, |events| merge::add_anomaly(&mut events.anomalies, anomaly));
-    }
-
-    pub fn record_action(&mut self, now_ms: u64, action: &OperatorAction) {
-        self.record_event(now_ms, |events| merge::add_action(&mut events.operator_actions, action));
-    }
-
-    fn record_event(&mut self, now_ms: u64, add: impl Fn(&mut Snapshot)) {
-        self.windows.slices(now_ms).into_iter().for_each(|slice| add(&mut slice.events));
+    /// Adds to the history what is no attempt: the faults, anomalies, markers and operator actions of `events`.
+    pub fn record_events(&mut self, now_ms: u64, mut events: Snapshot) {
+        // The history names no user.
+        events.faults.iter_mut().for_each(|fault| fault.user_hashes = Users::default());
+        self.windows.slices(now_ms).into_iter().for_each(|slice| merge::add_events(&mut slice.events, &events));
     }
 
     /// Adds the counts of a minute that this node saved before it restarted.

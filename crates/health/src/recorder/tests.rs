@@ -2,7 +2,6 @@ use kindred_wire::reason::Reason;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::retries::{GraceQueue, RecentKeys, RecentValues};
 use super::*;
 use crate::funnel::Segment;
 use crate::latency;
@@ -115,6 +114,8 @@ fn an_attempt_is_due_once_at_its_deadline() {
     let mut deadlines = Deadlines::default();
     deadlines.insert('a', 45, "silent");
     deadlines.insert('b', 20, "silent");
+    deadlines.insert('c', 10, "removed");
+    assert_eq!([deadlines.insert('b', 1, "repeat"), deadlines.remove(&'c')], [Some("repeat"), Some("removed")]);
     *deadlines.get_mut(&'a').unwrap() = "answered";
     let due = [19, 50, 50, 50].map(|now_ms| deadlines.take_due(now_ms));
     assert_eq!(due, [None, Some((20, 'b', "silent")), Some((45, 'a', "answered")), None]);
@@ -162,34 +163,4 @@ fn quantiles_are_within_a_factor_of_two() {
             assert!(estimate <= 2 * exact && exact <= 2 * estimate, "{estimate} for {exact} at {q}");
         }
     }
-}
-
-#[test]
-fn a_recent_key_is_new_again_after_its_time_or_at_the_limit() {
-    let mut keys = RecentKeys::new(100);
-    assert_eq!([0, 50, 99, 100, 150].map(|now_ms| keys.insert(now_ms, 7)), [true, false, false, true, false]);
-    assert!((0..RECENT_KEYS_MAX as u64).all(|key| keys.insert(150, 100 + key)));
-    assert_eq!((keys.contains(150, 7), keys.contains(150, 100)), (false, true));
-}
-
-#[test]
-fn the_oldest_value_makes_room() {
-    let mut values = RecentValues::default();
-    (0..=FOLLOWED_MAX).chain([1]).for_each(|key| *values.entry(key) = key);
-    values.remove(&FOLLOWED_MAX);
-    assert_eq!((values.get(&0), values.newest_first().next()), (None, Some(&(FOLLOWED_MAX - 1))));
-    assert_eq!(values.newest_first().count(), FOLLOWED_MAX - 1);
-}
-
-#[test]
-fn a_deferred_error_is_due_once_unless_it_is_removed() {
-    let mut queue = GraceQueue::default();
-    assert_eq!([queue.defer(0, 1, "first"), queue.defer(5, 1, "retry"), queue.defer(5, 2, "overcome")], [None; 3]);
-    assert_eq!((queue.remove(2), queue.take_due(RETRY_GRACE_MS - 1)), (Some("overcome"), None));
-    assert_eq!((queue.take_due(RETRY_GRACE_MS), queue.take_due(u64::MAX)), (Some("first"), None));
-    assert!(queue.is_empty());
-
-    let mut queue = GraceQueue::default();
-    let early: Vec<_> = (0..GRACE_ERRORS_MAX as u64 + 2).filter_map(|key| queue.defer(key, key, key)).collect();
-    assert_eq!(early, [0, 1]);
 }

@@ -8,12 +8,10 @@ use super::{Labels, LossReason, Step, Users};
 use crate::latency;
 use crate::limits::{SAMPLE_TICKETS_MAX, USER_HASHES_MAX};
 use crate::merge::add;
-
 use crate::sources::{Sources, is_address};
 
 /// How an attempt at a step ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum StepResult {
     /// With the duration in ms, if it is known.
     Succeeded(Option<u64>),
@@ -28,7 +26,6 @@ pub enum StepResult {
 
 /// Who made an attempt.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct Attempt {
     /// See [`crate::sources`]. The user is the account or, if that is not known, the address.
     account: Option<u32>,
@@ -51,7 +48,6 @@ impl Attempt {
 /// The users who have the same labels.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct UserGroup {
     pub labels: Labels,
     pub steps: Vec<StepCount>,
@@ -65,7 +61,6 @@ impl UserGroup {
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct StepCount {
     pub step: Step,
     pub succeeded: u64,
@@ -120,7 +115,6 @@ impl StepCount {
 /// The attempts at a step that did not succeed for one reason. `kindred.status.v1.Loss` describes the fields.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Loss {
     pub reason: String,
     pub count: u64,

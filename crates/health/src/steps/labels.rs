@@ -85,7 +85,6 @@ pub fn is_detail(dimension: &str) -> bool {
 /// compare. In JSON they are an object.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(from = "BTreeMap<String, String>", into = "BTreeMap<String, String>")]
-#[non_exhaustive]
 pub struct Labels(pub(crate) String);
 
 impl Labels {

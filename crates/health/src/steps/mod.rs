@@ -24,7 +24,6 @@ use crate::snapshot::Stage;
 /// Something that a user needs to succeed. `kindred.status.v1.Step` describes each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Step {
     #[default]
     Unknown,

@@ -4,7 +4,6 @@ macro_rules! refusals {
     ($($variant:ident $name:literal: $meaning:literal, $advice:literal;)*) => {
         /// Why a gateway did not serve a user.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        #[non_exhaustive]
         pub enum GatewayRefusal {
             $($variant,)*
         }

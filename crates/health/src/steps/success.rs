@@ -71,7 +71,6 @@ impl Journey {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct StepTotal {
     pub step: Step,
     pub succeeded: u64,
@@ -88,7 +87,6 @@ impl From<&StepCount> for StepTotal {
 /// The results of all steps in a part of a window.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct StepInterval {
     /// Time from the end of the interval to the end of the window.
     pub age_seconds: u32,
@@ -116,7 +114,6 @@ pub fn totals<'a>(groups: impl IntoIterator<Item = &'a UserGroup>) -> Vec<StepCo
 
 /// Computes the success of journeys, for a snapshot or for any part of it.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Success {
     /// An app need not use handoffs. Only the period itself decides that, so its figures never change.
     expects_history: bool,

@@ -18,7 +18,6 @@ const LOSS_WEIGHT: u64 = 8;
 
 /// Counts by group.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct GroupTable(BTreeMap<Labels, Vec<StepCount>>);
 
 impl GroupTable {

@@ -9,7 +9,6 @@ use crate::sources::is_address;
 /// is exact for the few users who decide a verdict, and it shows whether two sets overlap.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
-#[non_exhaustive]
 pub struct Users(pub(crate) Vec<u32>);
 
 impl Users {
@@ -21,11 +20,11 @@ impl Users {
     }
 
     pub(crate) fn add(&mut self, other: &Self) {
-        other.0.iter().for_each(|hash| self.insert(*hash));
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.0.extend(&other.0);
+        // The stable sort merges two sorted runs in linear time.
+        self.0.sort();
+        self.0.dedup();
+        self.0.truncate(USER_HASHES_MAX);
     }
 
     pub fn count(&self) -> u64 {

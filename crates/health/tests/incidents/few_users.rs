@@ -58,13 +58,11 @@ fn an_outage_without_a_fact_is_noticed_and_so_is_its_end() {
                     "{reason} {users_per_minute}: {after:?}"
                 );
             }
-            // More than 128 users are an estimate.
-            let users = if users_per_minute == 4 { 16..=16 } else { 300..=500 };
-            assert!(
-                site.faults.len() == 2 && site.faults.iter().all(|it| users.contains(&it.users)),
-                "{:?}",
-                site.faults
-            );
+            let users = 4 * users_per_minute;
+            assert_eq!(Vec::from_iter(site.faults.iter().map(|it| it.users)), [users; 2], "{:?}", site.faults);
+            // What a window still has of a fault that is over may by chance be of one group.
+            let mut symptoms = site.faults.iter().flat_map(|it| &it.symptoms);
+            assert!(symptoms.all(|it| it.labels.is_empty()), "{:?}", site.faults);
         }
     }
 }

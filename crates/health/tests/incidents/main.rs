@@ -7,7 +7,6 @@ mod generator;
 mod outages;
 mod recording;
 mod records;
-
 mod site;
 mod week;
 mod world;

@@ -5,8 +5,7 @@ use kindred_health::faults::{self, FaultState, Severity};
 use kindred_health::limits::{GROUPS_MAX, RECORD_BYTES_MAX};
 use kindred_health::snapshot::Stage;
 use kindred_health::sources;
-use kindred_health::steps::{Attempt, Journey, Labels, LossReason, Step, StepResult, Success, totals};
-
+use kindred_health::steps::{Journey, LossReason, Step, StepResult, Success, totals};
 use kindred_wire::pb::status::v1 as pb;
 
 use crate::recording::lost;
@@ -110,16 +109,10 @@ fn a_fault_does_not_become_usual_and_ordinary_losses_do_not_revive_it() {
 #[test]
 fn a_backend_that_signs_users_out_is_named_in_a_young_cluster() {
     let mut site = Site::new(0);
-    let labels = Labels::from_iter([("platform", "operator"), ("backend", "billing"), ("signed_out_platform", "web")]);
+    let labels = [("platform", "operator"), ("backend", "billing"), ("signed_out_platform", "web")];
     for account in 0..25 {
-        let attempt = Attempt::new(&[sources::account(2 * account)], &[]);
-        site.recorder.record(
-            site.now_ms,
-            &labels,
-            Step::SignOut,
-            StepResult::Lost(LossReason::SignedOut("ADMIN_REVOKED")),
-            &attempt,
-        );
+        let result = StepResult::Lost(LossReason::SignedOut("ADMIN_REVOKED"));
+        site.record(&labels, Step::SignOut, result, &[sources::account(2 * account)]);
         site.run(2, |_| {});
     }
     assert_eq!(site.causes(), ["Unusually many sessions are ended by the backend billing (ADMIN_REVOKED)"]);
@@ -141,14 +134,7 @@ fn a_refusal_is_told_by_its_largest_step_and_is_no_reason_for_a_rollback() {
     for number in 0..40 {
         let (version, result) =
             if number < 12 { ("9.9", lost("GATEWAY_ORIGIN")) } else { ("5.2", StepResult::Succeeded(None)) };
-        let attempt = Attempt::new(&[sources::address(2 * number)], &[]);
-        site.recorder.record(
-            site.now_ms,
-            &Labels::from_iter([("app_version", version)]),
-            Step::Connect,
-            result,
-            &attempt,
-        );
+        site.record(&[("app_version", version)], Step::Connect, result, &[sources::address(2 * number)]);
     }
     site.run(10, |_| {});
     assert!(site.faults[0].next_step.contains("Try the release 9.9 yourself"), "{:?}", site.faults);
@@ -211,13 +197,12 @@ fn diagnose_blames_a_network_only_on_evidence() {
     for (address, cause) in
         [(1, Cause::LocalNetwork), (1, Cause::LocalNetwork), (3, Cause::LocalNetwork), (5, Cause::Unknown)]
     {
-        let attempt = Attempt::new(&[sources::address(address)], &[]);
-        site.recorder.record(
-            site.now_ms,
-            &unreachable.counted_labels(),
+        let labels = unreachable.counted_labels();
+        site.record(
+            &Vec::from_iter(labels.iter()),
             Step::Open,
             StepResult::Reported("NETWORK"),
-            &attempt,
+            &[sources::address(address)],
         );
         assert_eq!(site.diagnose(&unreachable, "Chrome").cause, cause);
     }
@@ -294,8 +279,8 @@ fn a_million_labels_take_bounded_memory_and_lose_no_count() {
     let mut site = Site::new(0);
     for number in 0..250_000 {
         let [a, b, c, d] = ["a", "b", "c", "label.d"].map(|prefix| format!("{prefix}{number}"));
-        let labels = Labels::from_iter([("platform", &*a), ("app_version", &b), ("os", &c), (&d, "1")]);
-        site.recorder.record(site.now_ms, &labels, Step::SignIn, StepResult::Succeeded(None), &Attempt::default());
+        let labels = [("platform", &*a), ("app_version", &b), ("os", &c), (&d, "1")];
+        site.record(&labels, Step::SignIn, StepResult::Succeeded(None), &[]);
     }
     site.run(10, |_| {});
     // The snapshot's own limit is higher, so these are all the groups in memory.

@@ -4,7 +4,7 @@ use kindred_health::diagnosis::{Cause, Report};
 use kindred_health::faults::FaultState;
 use kindred_health::snapshot::Stage;
 use kindred_health::sources;
-use kindred_health::steps::{Attempt, Journey, Labels, Step, StepResult, Success, totals};
+use kindred_health::steps::{Journey, Step, StepResult, Success, totals};
 
 use crate::recording::lost;
 use crate::site::{Site, User};
@@ -55,8 +55,7 @@ fn a_user_counts_once_across_steps_and_a_restart() {
         for user in 0..40 {
             let sources = [sources::address(2 * user), sources::account(2 * user)];
             for (step, sources) in [(Step::Open, &sources[..1]), (Step::Approve, &sources)] {
-                let result = lost("OVERLOADED");
-                site.recorder.record(site.now_ms, &Labels::default(), step, result, &Attempt::new(sources, &[1; 16]));
+                site.record(&[], step, lost("OVERLOADED"), sources);
             }
         }
         site.run(30, |_| {});
@@ -72,8 +71,7 @@ fn the_baseline_lacks_the_time_before_a_fault_was_recorded() {
     let mut site = Site::new(0);
     for user in 0..120 {
         site.now_ms += 1_000;
-        let attempt = Attempt::new(&[sources::address(2 * user)], &[]);
-        site.recorder.record(site.now_ms, &Labels::default(), Step::Open, lost("OVERLOADED"), &attempt);
+        site.record(&[], Step::Open, lost("OVERLOADED"), &[sources::address(2 * user)]);
     }
     site.run(400, |_| {});
     let usual = totals(&site.history.baseline("a", site.now_ms, Default::default()).groups);
@@ -114,7 +112,6 @@ fn a_report_without_a_stage_counts_where_its_device_is() {
 fn mass_locks_are_blamed_on_neither_the_only_region_nor_the_phones() {
     let mut site = Site::new(0);
     for user in 0..90 {
-        let attempt = Attempt::new(&[sources::account(2 * user)], &[]);
         let success = StepResult::Succeeded(None);
         for (labels, result) in [
             (&[("platform", "ios"), ("region", "eu")][..], lost("ACCOUNT_LOCKED")),
@@ -122,7 +119,7 @@ fn mass_locks_are_blamed_on_neither_the_only_region_nor_the_phones() {
             (&[("platform", "ios")], success),
         ] {
             if user >= 30 {
-                site.recorder.record(site.now_ms, &labels.iter().copied().collect(), Step::Connect, result, &attempt);
+                site.record(labels, Step::Connect, result, &[sources::account(2 * user)]);
             }
         }
         site.run(1, |it| it.lose_if(it.luck < 0.7, Step::Scan, "ACCOUNT_LOCKED"));
@@ -137,7 +134,7 @@ fn the_first_handoff_of_an_app_changes_no_figure_of_linking() {
     let mut site = Site::new(0);
     let before = headline(&site, Journey::Linking);
     for result in [lost("NOT_BEGUN"); 800].into_iter().chain([StepResult::Succeeded(None)]) {
-        site.recorder.record(site.now_ms, &Labels::default(), Step::HistoryStart, result, &Attempt::default());
+        site.record(&[], Step::HistoryStart, result, &[]);
     }
     assert_eq!(headline(&site, Journey::Linking), before);
 }

@@ -1,7 +1,6 @@
 //! One node's health, from single users' steps to the records of faults and the public message.
 
 use kindred_health::analysis::Analysis;
-
 use kindred_health::diagnosis::{Diagnosis, Report, diagnose_client};
 use kindred_health::facts::{Fact, Table};
 use kindred_health::faults::{self, Fault};
@@ -161,24 +160,18 @@ impl Site {
         for _ in 0..user.opens {
             self.recorder.record(now_ms, &labels, Step::Open, result(Step::Open), &Attempt::new(&sources[..1], &[]));
         }
-        labels.append(
-            Labels::from_iter([
-                ("approver_app_version", user.phone),
-                ("approver_platform", "ios"),
-                ("home_region", "eu"),
-            ])
-            .as_str(),
-        );
+        labels.push("approver_app_version", user.phone);
+        labels.push("approver_platform", "ios");
+        labels.push("home_region", "eu");
         for _ in (0..user.scans).filter(|_| !has_failed(Step::Open)) {
             let ticket: [u8; 16] = self.rng.random();
             let attempt = Attempt::new(&sources, &ticket);
             for step in [Step::Scan, Step::Answer, Step::Approve, Step::Link, Step::History, Step::StayLinked] {
                 match step {
-                    Step::Answer => self.answers.insert(
-                        ticket,
-                        now_ms + ANSWER_DEADLINE_MS,
-                        (labels.clone(), result(step), attempt),
-                    ),
+                    Step::Answer => {
+                        let answer = (labels.clone(), result(step), attempt);
+                        self.answers.insert(ticket, now_ms + ANSWER_DEADLINE_MS, answer);
+                    }
                     _ => self.recorder.record(now_ms, &labels, step, result(step), &attempt),
                 }
                 if has_failed(step) {
@@ -186,6 +179,12 @@ impl Site {
                 }
             }
         }
+    }
+
+    /// Counts one attempt outside any visit, by the user of these [`sources`].
+    pub fn record(&mut self, labels: &[(&str, &str)], step: Step, result: StepResult, sources: &[u32]) {
+        let labels = labels.iter().copied().collect();
+        self.recorder.record(self.now_ms, &labels, step, result, &Attempt::new(sources, &[1; 16]));
     }
 
     /// Forgets all that is not in the history.
@@ -215,8 +214,8 @@ impl Site {
         let windows = self.windows();
         let facts = self.facts.faults(0, self.now_ms);
         faults::update(&mut self.faults, &facts, &windows.each_ref(), self.now_ms);
-        let open = self.faults.iter().chain(&facts).filter(|it| it.is_open());
-        open.for_each(|it| self.recorder.record_fault(self.now_ms, it));
+        let faults = self.faults.iter().chain(&facts).filter(|it| it.is_open()).cloned().collect();
+        self.recorder.record_events(self.now_ms, Snapshot { faults, ..Snapshot::default() });
         self.messages.push(self.summary().message);
         self.messages.dedup();
     }

@@ -3,7 +3,6 @@
 use std::f64::consts::TAU;
 
 use kindred_health::analysis::Analysis;
-
 use kindred_health::faults::{self, Fault as Record};
 use kindred_health::history::History;
 use kindred_health::outcome::Outcome;

@@ -27,7 +27,6 @@ pub enum Scope {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Verdict {
     #[default]
     Unknown,
@@ -44,7 +43,6 @@ impl Verdict {
 }
 
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Answer<'a> {
     pub verdict: Verdict,
     /// One sentence.

@@ -15,7 +15,6 @@ use super::success::{lost_users, rate, users};
 const FAILING_USERS_MIN: u64 = 3;
 
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct GroupRow {
     /// Such as `web 5.3.0`.
     pub name: String,

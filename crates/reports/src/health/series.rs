@@ -18,7 +18,6 @@ use super::timeline::period;
 pub const SMOOTHED_INTERVALS_MAX: usize = 6;
 
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Point {
     pub period: Range<u64>,
     /// Smoothed. `None` without users, and for sign-outs.
@@ -28,7 +27,6 @@ pub struct Point {
 }
 
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Series {
     pub title: &'static str,
     /// Oldest first.

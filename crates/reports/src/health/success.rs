@@ -11,7 +11,6 @@ use super::USERS_MIN;
 use super::dimension::{Filter, select};
 
 #[derive(Debug, Serialize)]
-#[non_exhaustive]
 pub struct JourneyRow {
     #[serde(skip)]
     pub journey: Journey,
@@ -40,7 +39,6 @@ pub fn journeys(snapshot: &Snapshot) -> [JourneyRow; 4] {
 }
 
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct StepRow {
     pub count: StepCount,
     pub share: Option<f64>,

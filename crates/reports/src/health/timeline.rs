@@ -9,7 +9,6 @@ use kindred_process::output::timestamp;
 use super::capitalized;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum EventKind {
     FaultBegan,
     FaultDetected,
@@ -37,7 +36,6 @@ impl EventKind {
 }
 
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Event {
     pub wall_ms: u64,
     pub kind: EventKind,

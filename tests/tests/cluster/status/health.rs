@@ -1,6 +1,6 @@
 //! Pairing health on real processes: merged over nodes, with nodes down, and under invented app versions.
 
-use kindred_client::{Client, Device};
+use kindred_client::{Client, Device, RetryPolicy};
 use kindred_core::model::{Device as DeviceInfo, Requester};
 use kindred_tests::http::get;
 use kindred_tests::users::device_info;
@@ -99,6 +99,12 @@ async fn counts_are_merged_and_survive_lost_nodes() {
         assert!(summary.is_partial && summary.message.contains("cannot sign in"), "{summary:?}");
         let ticket = operator.ticket_status(&abandoned.qr.ticket().unwrap()).await.unwrap();
         assert_eq!((ticket.state.as_str(), ticket.is_stale), ("OPEN", true));
+
+        // The last attempt finds a dead node, which says less than the survivor's refusal.
+        let policy = RetryPolicy { attempts: 2, ..RetryPolicy::default() };
+        let impatient = cluster.client(&[1, 2]).unwrap().with_retry_policy(policy);
+        let refused = impatient.unlink(&account.phone, &account.sessions[2], users.request_id()).await;
+        assert_eq!(refused.unwrap_err().reason(), Some(Reason::ShardUnavailable));
 
         // The survivor has copies of the others' history.
         let history = operator.health_history(3_600, 0).await.unwrap();

@@ -8,8 +8,8 @@ use kindred_core::crypto::canonical::REF_LEN;
 use kindred_core::id::{AccountId, PublicKey, RegionIndex, RequestId, SessionId, Slot, TicketId};
 use kindred_core::model::{Device, Ticket, TicketState};
 use kindred_core::state_machine::query::{Answer, Query};
-
 use kindred_health::snapshot::Stage;
+use kindred_health::sources::of_address;
 use kindred_health::steps::labels::label;
 use kindred_health::steps::{self, StepResult};
 use kindred_wire::pb::pairing::v1 as pb;
@@ -20,13 +20,13 @@ use kindred_wire::routing::health::TicketNote;
 use kindred_wire::shards::Shards;
 use kindred_wire::status::Failure;
 
-use super::callers::{Caller, address_source};
+use super::callers::Caller;
 use super::classify::{Class, classify};
 use super::counts::{origin, ticket_origin};
-use super::endings::{Deferred, Endings, Refusal, account_attempt, device_attempt, ending, invalid_attempt};
+use super::endings::{Deferred, Refusal, account_attempt, device_attempt, ending, invalid_attempt};
 use super::ticket_reads::{is_remote, local_ticket, read_local};
 use crate::health::monitor::Monitor;
-use crate::health::ticket_log::code_digest;
+use crate::ticket_notes::code_digest;
 
 /// What is kept of a request, which has not been validated.
 pub(in crate::health) enum Call {
@@ -144,7 +144,7 @@ impl TrackedCall {
         {
             self.monitor.tickets.note_code(id, &reply.code);
             let opener = Caller { labels: labels.clone(), app: None, address: None };
-            self.monitor.counts.openers.announce(id.0, opener, &[shards.map().ticket(&id)]);
+            self.monitor.counts.openers.announce(&self.monitor, id.0, opener, &[shards.map().ticket(&id)]);
         }
     }
 
@@ -177,7 +177,7 @@ impl TrackedCall {
             (Some(Call::Step(Step { stage: Stage::Scan, account, ticket: Some(id), caller, home, .. })), Ok(_)) => {
                 let Some(map) = self.monitor.shards.upgrade().map(|shards| shards.map()) else { return result };
                 let own = home.zip(AccountId::new(&account)).and_then(|(home, account)| map.account(home, &account));
-                self.monitor.callers.announce(id.0, caller, &[map.ticket(&id), own]);
+                self.monitor.callers.announce(&self.monitor, id.0, caller, &[map.ticket(&id), own]);
             }
             (Some(Call::Step(Step { stage: Stage::Approve, caller, .. })), Ok(_)) => {
                 self.monitor.counts.count_approval_time(&caller, ms);
@@ -192,7 +192,7 @@ impl Drop for TrackedCall {
     fn drop(&mut self) {
         if let Some(call) = self.call.take() {
             // This may run at shutdown, so the rest waits for the flush.
-            self.monitor.endings.defer(Deferred::Refusal(call, Failure::new(Reason::OutcomeUnknown)));
+            self.monitor.endings.lock().defer(Deferred::Refusal(call, Failure::new(Reason::OutcomeUnknown)));
         }
     }
 }
@@ -202,18 +202,18 @@ fn refused(monitor: &Monitor, call: Call, failure: &Failure) {
     match call {
         Call::Step(Step { stage, .. }) if classify(stage, failure).is_none() => {}
         Call::Step(Step { ticket: Some(id), .. }) if is_remote(shards.as_ref(), &id) => {
-            monitor.endings.defer(Deferred::Refusal(call, failure.clone()));
+            monitor.endings.lock().defer(Deferred::Refusal(call, failure.clone()));
         }
         _ => {
             let ticket = call.ticket().and_then(|id| local_ticket(shards.as_ref(), &id));
-            attribute(&monitor.endings, shards.as_ref(), &call, ticket.as_ref(), failure);
+            attribute(monitor, shards.as_ref(), &call, ticket.as_ref(), failure);
         }
     }
 }
 
 /// Queues the refusal of `call`, whose `ticket` has been read if it exists.
 pub(super) fn attribute(
-    endings: &Arc<Endings>,
+    monitor: &Monitor,
     shards: &dyn Shards,
     call: &Call,
     ticket: Option<&Ticket>,
@@ -221,19 +221,18 @@ pub(super) fn attribute(
 ) {
     let refusal = match call {
         Call::Open { key, request, device, address, labels } => {
-            let mut refusal = open_refusal(endings, shards, key, *request, *address, device, failure);
+            let mut refusal = open_refusal(monitor, shards, key, *request, *address, device, failure);
             refusal.iter_mut().for_each(|refusal| refusal.ending.origin.labels = labels.to_string());
             refusal
         }
-        Call::Step(step) => step_refusal(endings, shards, step, ticket, failure),
+        Call::Step(step) => step_refusal(monitor, shards, step, ticket, failure),
     };
-    if let Some(refusal) = refusal {
-        endings.enqueue(refusal);
-    }
+    let excess = refusal.and_then(|refusal| monitor.endings.lock().enqueue(monitor.counts.now_ms(), refusal));
+    excess.iter().for_each(|ending| monitor.counts.count_ending(ending));
 }
 
 fn open_refusal(
-    endings: &Endings,
+    monitor: &Monitor,
     shards: &dyn Shards,
     key: &Bytes,
     request: Option<RequestId>,
@@ -247,14 +246,17 @@ fn open_refusal(
         _ => device_attempt(key),
     };
     // In a retry storm nearly every call stops here.
-    if endings.is_repeat(attempt, class, failure.reason) {
+    if monitor.endings.lock().is_repeat(monitor.counts.now_ms(), attempt, class, failure.reason.proto().into()) {
         return None;
     }
     let key = PublicKey::from_slice(key)?;
     let region = shards.region();
     let slot = Slot::of(key.as_bytes());
     let request = request.filter(|_| failure.reason.side_effects_possible());
-    let origin = Origin { sources: Vec::from_iter(address.map(address_source)), ..new_origin(shards, device, &key) };
+    let origin = Origin {
+        sources: Vec::from_iter(address.map(|it| of_address(it.as_bytes()))),
+        ..new_origin(shards, device, &key)
+    };
     Some(Refusal {
         ending: ending(attempt, origin, Stage::Open, failure.reason, class == Class::Declined),
         class,
@@ -265,7 +267,7 @@ fn open_refusal(
 }
 
 fn step_refusal(
-    endings: &Endings,
+    monitor: &Monitor,
     shards: &dyn Shards,
     step: &Step,
     ticket: Option<&Ticket>,
@@ -284,7 +286,7 @@ fn step_refusal(
         return None;
     }
     if let Some(note) = step.note(ticket, scan.map(|scan| scan.approver), failure.reason) {
-        endings.tickets.note_refusal(note, stage, failure.reason);
+        monitor.tickets.note_refusal(note, stage, failure.reason);
     }
     let map = shards.map();
     let (attempt, origin, stage, shard) = match ticket {
@@ -319,7 +321,7 @@ fn step_refusal(
         }
     };
     let home = scan.map(|scan| scan.home).or_else(|| listed_home(shards, account)).or(step.home);
-    let approver = step.caller.app.clone().or_else(|| endings.callers.get(&id?.0)?.app.clone());
+    let approver = step.caller.app.clone().or_else(|| monitor.callers.get(&id?.0)?.app.clone());
     let origin = Origin { home: home.map(|it| it.0.into()), approver, ..step.caller.describe(origin, account) };
     let ending = ending(attempt, origin, stage, failure.reason, class == Class::Declined);
     Some(Refusal { ending, class, shard, ticket: id })

@@ -6,24 +6,23 @@ use kindred_core::env::Env;
 use kindred_core::id::{RegionIndex, TicketId};
 use kindred_core::limits::HANDOFF_FIRST_HEARTBEAT_MS;
 use kindred_core::model::{Device, TicketTerms, Trial};
-use kindred_health::faults::Fault;
 use kindred_health::guardrail::{ArmCounts, TrialLedger};
 use kindred_health::limits::{ANSWER_DEADLINE_MS, REPEAT_MS, RETRY_GRACE_MS};
-use kindred_health::recorder::retries::{LatestValues, RecentKeys};
 use kindred_health::recorder::{Deadlines, Recorder};
-use kindred_health::snapshot::{Anomaly, Cohort, Marker, OperatorAction, Snapshot, Stage};
+use kindred_health::snapshot::{Cohort, Snapshot, Stage};
 use kindred_health::steps::{Attempt, Labels, LossReason, Step, StepResult, UserGroup, labels};
 use kindred_wire::labels::PROBE_PLATFORM;
 use kindred_wire::pb::error::v1::Reason as PbReason;
 use kindred_wire::pb::status::v1 as pb;
 use kindred_wire::reason::Reason;
-use kindred_wire::routing::health::{Arm, ArmTotals, Ending, HealthRequest, Origin};
+use kindred_wire::routing::health::{Arm, ArmTotals, Ending, Origin};
 use kindred_wire::shards::Shards;
 use parking_lot::Mutex;
 
 use super::callers::{Caller, Callers};
 use super::endings::repeat_key;
 use super::export::Exporter;
+use crate::recent::RecentKeys;
 
 /// A pairing, as it is counted.
 struct Pairing {
@@ -32,7 +31,8 @@ struct Pairing {
     arm: Option<Arm>,
 }
 
-/// An attempt that counts at its deadline. Its labels come from another node, possibly after its result.
+/// An attempt whose loss is a silence. It counts at its deadline even if it succeeded at once, or the last window before
+/// a quiet night would hold only the losses. Its labels come from another node, possibly after its result.
 #[derive(Default)]
 struct Awaited {
     pairing: Option<Pairing>,
@@ -46,18 +46,18 @@ pub(crate) struct Counts {
     /// Aligns the monotonic clock with the wall clock at startup, so that all nodes' intervals begin together.
     clock_offset_ms: u64,
     /// The companions of recent tickets.
-    pub(in crate::health) openers: Arc<Callers>,
+    pub(in crate::health) openers: Callers,
     recorder: Mutex<Recorder>,
     exporter: Mutex<Exporter>,
     trials: Mutex<TrialLedger>,
     /// The endings that this node has counted.
-    counted: Mutex<RecentKeys>,
+    counted: Mutex<RecentKeys<REPEAT_MS>>,
     /// By ticket, or by session for a handoff.
     awaited: Mutex<Deadlines<(Step, u128), Awaited>>,
     /// The sessions that have renewed a token here within [`REPEAT_MS`].
-    renewed: Mutex<RecentKeys>,
+    renewed: Mutex<RecentKeys<REPEAT_MS>>,
     /// When each run of retryable errors outside a pairing began.
-    retries: Mutex<LatestValues<u64, u64>>,
+    retries: Mutex<RecentKeys<REPEAT_MS>>,
 }
 
 impl Counts {
@@ -66,13 +66,13 @@ impl Counts {
             shards: Arc::downgrade(shards),
             env: env.clone(),
             clock_offset_ms: env.clock.wall_ms().saturating_sub(env.clock.monotonic_ms()),
-            openers: Arc::new(Callers::new(shards, |openers| HealthRequest { openers, ..Default::default() })),
+            openers: Callers::default(),
             recorder: Mutex::default(),
             exporter: Mutex::default(),
             trials: Mutex::default(),
             retries: Mutex::default(),
-            counted: Mutex::new(RecentKeys::new(REPEAT_MS)),
-            renewed: Mutex::new(RecentKeys::new(REPEAT_MS)),
+            counted: Mutex::default(),
+            renewed: Mutex::default(),
             awaited: Mutex::default(),
         }
     }
@@ -84,10 +84,7 @@ impl Counts {
     /// Counts steps of one pairing.
     pub(in crate::health) fn count(&self, origin: &Origin, results: &[(Step, StepResult)]) {
         let Some(pairing) = self.describe(origin) else { return };
-        for &(step, result) in results {
-            self.exporter.lock().export(&pairing.labels, step, result);
-            self.record(self.now_ms(), &pairing, step, result);
-        }
+        results.iter().for_each(|&(step, result)| self.record(self.now_ms(), &pairing, step, result));
     }
 
     /// `None` for the probe.
@@ -120,6 +117,7 @@ impl Counts {
     }
 
     fn record(&self, at_ms: u64, Pairing { labels, attempt, arm }: &Pairing, step: Step, result: StepResult) {
+        self.exporter.lock().export(labels, step, result);
         self.recorder.lock().record(at_ms, labels, step, result, attempt);
         if let Some(Arm { rollout, stage, is_candidate }) = *arm {
             let platform = labels.get(labels::PLATFORM).unwrap_or_default();
@@ -135,12 +133,9 @@ impl Counts {
 
     pub(super) fn describe_scan(&self, ticket: TicketId, origin: &Origin) {
         let pairing = self.describe(origin);
-        self.awaited
-            .lock()
-            .get_mut(&answer_key(ticket))
-            .into_iter()
-            .zip([pairing])
-            .for_each(|(it, pairing)| it.pairing = pairing);
+        if let Some(awaited) = self.awaited.lock().get_mut(&answer_key(ticket)) {
+            awaited.pairing = pairing;
+        }
     }
 
     /// Does nothing unless this node waits for the answer.
@@ -161,10 +156,7 @@ impl Counts {
         let now_ms = self.now_ms();
         while let Some((due_ms, (step, _), Awaited { pairing, result })) = { self.awaited.lock().take_due(now_ms) } {
             let result = result.unwrap_or(StepResult::Lost(LossReason::NoAnswer));
-            if let Some(pairing) = pairing {
-                self.exporter.lock().export(&pairing.labels, step, result);
-                self.record(due_ms, &pairing, step, result);
-            }
+            pairing.iter().for_each(|pairing| self.record(due_ms, pairing, step, result));
         }
     }
 
@@ -186,14 +178,8 @@ impl Counts {
     pub(super) fn has_lasted(&self, key: u64) -> bool {
         let now_ms = self.now_ms();
         let mut retries = self.retries.lock();
-        let since_ms = retries.get(&key).copied().filter(|since_ms| now_ms < since_ms + REPEAT_MS).unwrap_or(now_ms);
-        retries.insert(key, since_ms);
-        now_ms >= since_ms + RETRY_GRACE_MS
-    }
-
-    /// Returns false for a repeat within [`REPEAT_MS`].
-    pub(in crate::health) fn is_first_lately(&self, key: u64) -> bool {
-        self.counted.lock().insert(self.now_ms(), key)
+        retries.insert(now_ms, key);
+        retries.inserted_ms(now_ms, key).is_some_and(|since_ms| now_ms >= since_ms + RETRY_GRACE_MS)
     }
 
     pub(super) fn is_first_renewal(&self, session: u64) -> bool {
@@ -215,31 +201,20 @@ impl Counts {
         // A ticket that its companion cancels was either never scanned, or is a scan without an answer.
         let is_by_companion =
             reason == Reason::TicketCancelled && (stage != Stage::Scan || ending.origin.sources.is_empty());
-        if !is_by_companion && self.is_first_lately(key) {
+        let is_new = !is_by_companion && self.counted.lock().insert(self.now_ms(), key);
+        if is_new {
             let reason = if ending.is_declined { LossReason::Declined(reason) } else { LossReason::Refused(reason) };
             self.count(&ending.origin, &[(Step::of_stage(stage), StepResult::Lost(reason))]);
         }
     }
 
-    pub(crate) fn record_anomaly(&self, anomaly: &Anomaly) {
-        self.recorder.lock().record_anomaly(self.now_ms(), anomaly);
-    }
-
-    pub(crate) fn record_fault(&self, fault: &Fault) {
-        self.recorder.lock().record_fault(self.now_ms(), fault);
-    }
-
-    pub(crate) fn record_marker(&self, marker: &Marker) {
-        self.recorder.lock().record_marker(self.now_ms(), marker);
+    /// See [`Recorder::record_events`].
+    pub(crate) fn record_events(&self, events: Snapshot) {
+        self.recorder.lock().record_events(self.now_ms(), events);
     }
 
     pub(crate) fn record_groups(&self, groups: Vec<UserGroup>) {
         self.recorder.lock().record_groups(self.now_ms(), groups);
-    }
-
-    pub(in crate::health) fn record_action(&self, action: OperatorAction) {
-        let wall_ms = self.now_ms();
-        self.recorder.lock().record_action(wall_ms, &OperatorAction { wall_ms, ..action });
     }
 
     pub(in crate::health) fn arm_totals(&self, arm: &Arm) -> ArmTotals {

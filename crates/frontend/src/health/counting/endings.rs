@@ -4,34 +4,31 @@
 //! repeats. A retryable error first waits here for its grace period, and is forgotten if the pairing moves on.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::sync::Arc;
 
+use futures::future::{join, join_all};
 use kindred_admission::AddressPrefix;
-use kindred_core::crypto::canonical::sha256;
 use kindred_core::id::{PublicKey, ShardId, TicketId};
 use kindred_core::model::TicketState;
-use kindred_core::state_machine::events::{Event, TicketEvent, TicketStep};
+use kindred_core::state_machine::events::{TicketEvent, TicketStep};
 use kindred_health::limits::RETRY_GRACE_MS;
-
-use kindred_health::recorder::retries::{GraceQueue, RecentKeys};
+use kindred_health::recorder::Deadlines;
 use kindred_health::snapshot::Stage;
+use kindred_health::sources::hash;
 use kindred_wire::pb::status::v1 as pb;
 use kindred_wire::reason::Reason;
 use kindred_wire::routing::health::{Arm, Ending, HealthRequest, Origin};
 use kindred_wire::shards::Shards;
 use kindred_wire::status::Failure;
-use parking_lot::Mutex;
 
-use super::callers::Callers;
 use super::calls::{Call, attribute};
 use super::classify::Class;
 use super::counts::{Counts, ticket_origin};
 use super::handoffs::HandoffCount;
 use super::ticket_reads::{Tickets, read_tickets};
-use crate::health::ticket_log::TicketLog;
+use crate::health::monitor::Monitor;
+use crate::recent::RecentKeys;
 
-const FLUSH_INTERVAL: Duration = Duration::from_millis(100);
 /// Endings per flush. Beyond that, this node counts them itself, and another node may count the same attempt.
 const READY_MAX: usize = 4_096;
 /// Interrupted calls and reads of remote tickets per flush. Further ones are not counted.
@@ -51,253 +48,157 @@ pub(in crate::health) enum Deferred {
 }
 
 pub(in crate::health) struct Refusal {
-    pub(in crate::health) ending: Ending,
-    pub(in crate::health) class: Class,
+    pub(super) ending: Ending,
+    pub(super) class: Class,
     /// The shard of the ticket, if one is known to exist.
-    pub(in crate::health) shard: Option<ShardId>,
+    pub(super) shard: Option<ShardId>,
     /// The ticket whose state shows whether the call took effect after all.
-    pub(in crate::health) ticket: Option<TicketId>,
+    pub(super) ticket: Option<TicketId>,
 }
 
-struct Queue {
+/// The refusals that this node has yet to count or pass on.
+#[derive(Default)]
+pub(in crate::health) struct Endings {
     deferred: Vec<Deferred>,
-    retryable: GraceQueue<Refusal>,
+    /// In their grace period, by attempt.
+    retryable: Deadlines<u64, Refusal>,
     ready: Vec<Refusal>,
-    sent: RecentKeys,
-    is_flushing: bool,
+    sent: RecentKeys<SENT_KEPT_MS>,
+    /// The steps that this node has recently proposed, for the nodes that lack their shards.
+    progress: RecentKeys<PROGRESS_KEPT_MS>,
 }
 
-impl Default for Queue {
-    fn default() -> Self {
-        let sent = RecentKeys::new(SENT_KEPT_MS);
-        Self { deferred: Vec::new(), retryable: GraceQueue::default(), ready: Vec::new(), sent, is_flushing: false }
-    }
-}
-
-impl Queue {
-    fn is_repeat(&mut self, now_ms: u64, attempt: u64, class: Class, reason: i32) -> bool {
-        (class == Class::Retryable && self.retryable.get(attempt).is_some())
+impl Endings {
+    pub(super) fn is_repeat(&mut self, now_ms: u64, attempt: u64, class: Class, reason: i32) -> bool {
+        (class == Class::Retryable && self.retryable.get_mut(&attempt).is_some())
             || self.sent.contains(now_ms, repeat_key(attempt, (class == Class::Declined).then_some(reason), None))
     }
 
     fn mark_sent(&mut self, now_ms: u64, ending: &Ending) {
         self.sent.insert(now_ms, repeat_key(ending.attempt, ending.is_declined.then_some(ending.reason), None));
     }
-}
 
-/// The refusals that this node has yet to count or pass on.
-pub(in crate::health) struct Endings {
-    /// Weak, because the shards hold the monitor as their observer.
-    shards: Weak<dyn Shards>,
-    counts: Arc<Counts>,
-    pub(in crate::health) callers: Arc<Callers>,
-    pub(in crate::health) tickets: Arc<TicketLog>,
-    queue: Mutex<Queue>,
-    /// The steps that this node has recently proposed, for the nodes that lack their shards.
-    progress: Mutex<RecentKeys>,
-}
-
-impl Endings {
-    pub(in crate::health) fn new(
-        shards: &Arc<dyn Shards>,
-        counts: Arc<Counts>,
-        callers: Arc<Callers>,
-        tickets: Arc<TicketLog>,
-    ) -> Self {
-        let progress = Mutex::new(RecentKeys::new(PROGRESS_KEPT_MS));
-        Self { shards: Arc::downgrade(shards), counts, callers, tickets, queue: Mutex::default(), progress }
-    }
-
-    pub(in crate::health) fn is_repeat(&self, attempt: u64, class: Class, reason: Reason) -> bool {
-        self.queue.lock().is_repeat(self.counts.now_ms(), attempt, class, reason.proto().into())
-    }
-
-    pub(in crate::health) fn enqueue(self: &Arc<Self>, refusal: Refusal) {
-        let now_ms = self.counts.now_ms();
+    /// Returns the ending if there is no room for it, so that the caller counts it.
+    pub(super) fn enqueue(&mut self, now_ms: u64, refusal: Refusal) -> Option<Ending> {
         let attempt = refusal.ending.attempt;
-        let mut queue = self.queue.lock();
-        if queue.is_repeat(now_ms, attempt, refusal.class, refusal.ending.reason) {
-            return;
-        }
         let due = match refusal.class {
-            Class::Retryable => queue.retryable.defer(now_ms, attempt, refusal),
-            Class::Failed | Class::Declined => Some(refusal),
+            class if self.is_repeat(now_ms, attempt, class, refusal.ending.reason) => return None,
+            Class::Retryable => self.retryable.insert(attempt, now_ms + RETRY_GRACE_MS, refusal)?,
+            Class::Failed | Class::Declined => refusal,
         };
-        let mut overflow = None;
-        if let Some(due) = due {
-            queue.mark_sent(now_ms, &due.ending);
-            if queue.ready.len() < READY_MAX { queue.ready.push(due) } else { overflow = Some(due.ending) }
+        self.mark_sent(now_ms, &due.ending);
+        if self.ready.len() >= READY_MAX {
+            return Some(due.ending);
         }
-        drop(queue);
-        overflow.iter().for_each(|ending| self.counts.count_ending(ending));
-        self.start_flushing();
+        self.ready.push(due);
+        None
     }
 
-    pub(in crate::health) fn defer(self: &Arc<Self>, item: Deferred) {
-        let mut queue = self.queue.lock();
-        if queue.deferred.len() < DEFERRED_MAX {
-            queue.deferred.push(item);
-        }
-        drop(queue);
-        self.start_flushing();
-    }
-
-    /// Drops the retryable errors of the pairings that `events` move on. Every replica sees the events, whichever node
-    /// was called.
-    pub(in crate::health) fn forget_overcome(&self, events: &[Event]) {
-        let mut queue = self.queue.lock();
-        for event in events {
-            if queue.retryable.is_empty() {
-                return;
-            }
-            let Event::Ticket(event) = event else { continue };
-            let (reached, attempts) = progress_of(event);
-            for attempt in attempts {
-                if queue.retryable.get(attempt).is_some_and(|refusal| refusal.ending.stage <= reached as i32) {
-                    queue.retryable.remove(attempt);
-                }
-            }
+    pub(super) fn defer(&mut self, item: Deferred) {
+        if self.deferred.len() < DEFERRED_MAX {
+            self.deferred.push(item);
         }
     }
 
-    /// Remembers the steps in `events` that some nodes do not apply.
-    pub(in crate::health) fn remember_progress(&self, events: &[Event]) {
-        let Some(shards) = self.shards.upgrade().filter(|shards| misses_steps(shards.as_ref())) else { return };
-        let is_partial = shards.registry().is_partial();
-        let now_ms = self.counts.now_ms();
-        let mut progress = self.progress.lock();
-        for event in events {
-            let Event::Ticket(event) = event else { continue };
-            // From its scan on, a ticket's steps are in the log.
-            if is_partial || event.approver.is_none() {
-                let (reached, attempts) = progress_of(event);
-                attempts.for_each(|attempt| _ = progress.insert(now_ms, attempt ^ reached as u64));
-            }
-        }
-    }
-
-    /// The attempts among `retryable` that this node has recently seen move on.
-    pub(in crate::health) fn overcome(&self, retryable: &[Ending]) -> impl Iterator<Item = u64> {
-        retryable.iter().filter(|ending| self.has_progressed(ending)).map(|ending| ending.attempt)
-    }
-
-    /// Whether this node has recently proposed the step at which `ending` failed, or a later one.
-    fn has_progressed(&self, ending: &Ending) -> bool {
-        let now_ms = self.counts.now_ms();
-        let mut progress = self.progress.lock();
-        let stages = [pb::Stage::Open, pb::Stage::Scan, pb::Stage::Approve, pb::Stage::Link];
-        stages
-            .into_iter()
-            .any(|stage| ending.stage <= stage as i32 && progress.contains(now_ms, ending.attempt ^ stage as u64))
-    }
-
-    fn start_flushing(self: &Arc<Self>) {
-        if let Ok(runtime) = tokio::runtime::Handle::try_current()
-            && !std::mem::replace(&mut self.queue.lock().is_flushing, true)
-        {
-            runtime.spawn(self.clone().flush());
-        }
-    }
-
-    /// Passes endings on as they fall due, until none is left.
-    async fn flush(self: Arc<Self>) {
-        loop {
-            tokio::time::sleep(FLUSH_INTERVAL).await;
-            let Some(shards) = self.shards.upgrade() else { return };
-            let deferred = std::mem::take(&mut self.queue.lock().deferred);
-            self.count_deferred(shards.as_ref(), deferred).await;
-            let due = self.take_due(shards.as_ref()).await;
-            self.deliver(shards.as_ref(), due).await;
-            let mut queue = self.queue.lock();
-            if queue.deferred.is_empty() && queue.retryable.is_empty() && queue.ready.is_empty() {
-                queue.is_flushing = false;
-                return;
-            }
-        }
-    }
-
-    async fn take_due(&self, shards: &dyn Shards) -> Vec<Refusal> {
-        let now_ms = self.counts.now_ms();
-        let (mut due, mut matured) = {
-            let mut queue = self.queue.lock();
-            let matured: Vec<_> = std::iter::from_fn(|| queue.retryable.take_due(now_ms)).take(READY_MAX).collect();
-            (std::mem::take(&mut queue.ready), matured)
-        };
-        let retryable = matured.iter().map(|refusal| refusal.ending.clone()).collect();
-        let ids = matured.iter().filter_map(|refusal| refusal.ticket).collect();
-        let (overcome, tickets) =
-            futures::future::join(self.overcome_anywhere(shards, retryable), read_tickets(shards, ids)).await;
-        matured.retain(|refusal| !overcome.contains(&refusal.ending.attempt) && !has_moved_on(refusal, &tickets));
-        matured.iter().for_each(|refusal| self.queue.lock().mark_sent(now_ms, &refusal.ending));
-        due.append(&mut matured);
-        due
-    }
-
-    /// Sends each ending to the leader of its ticket's shard, which also counts the outcome that the shard commits.
-    /// Without a ticket or a leader, the attempt's hash picks one of the connected nodes.
-    async fn deliver(&self, shards: &dyn Shards, due: Vec<Refusal>) {
-        if due.is_empty() {
+    /// Drops the retryable errors of a pairing that moves on, and remembers a step that some nodes do not apply.
+    pub(super) fn note_progress(&mut self, now_ms: u64, event: &TicketEvent, is_remembered: bool) {
+        if self.retryable.next_due(u64::MAX).is_none() && !is_remembered {
             return;
         }
-        let own = shards.node_name();
-        let peers = shards.health_peers().into_iter().filter_map(|(name, can_answer)| can_answer.then_some(name));
-        let mut nodes: Vec<String> = peers.chain([own.clone()]).collect();
-        nodes.sort();
-        let mut leaders = BTreeMap::new();
-        let mut batches = BTreeMap::<usize, Vec<Ending>>::new();
-        for Refusal { ending, shard, .. } in due {
-            let leader = leaders.entry(shard).or_insert_with(|| nodes.binary_search(&shards.leader(shard?)?).ok());
-            let node = leader.unwrap_or((ending.attempt % nodes.len() as u64) as usize);
-            batches.entry(node).or_default().push(ending);
-        }
-        let nodes = &nodes;
-        let own = &own;
-        let sends = batches.into_iter().map(|(node, endings)| async move {
-            let request = || HealthRequest { endings: endings.clone(), ..HealthRequest::default() };
-            if nodes[node] == *own || shards.peer_health(nodes[node].clone(), request()).await.is_none() {
-                endings.iter().for_each(|ending| self.counts.count_ending(ending));
+        let (reached, attempts) = progress_of(event);
+        for attempt in attempts {
+            if self.retryable.get_mut(&attempt).is_some_and(|refusal| refusal.ending.stage <= reached as i32) {
+                self.retryable.remove(&attempt);
             }
-        });
-        futures::future::join_all(sends.collect::<Vec<_>>()).await;
+            if is_remembered {
+                self.progress.insert(now_ms, attempt ^ reached as u64);
+            }
+        }
     }
 
-    async fn count_deferred(self: &Arc<Self>, shards: &dyn Shards, deferred: Vec<Deferred>) {
-        let ticket_of = |item: &Deferred| match item {
-            Deferred::Refusal(call, _) => call.ticket(),
-            Deferred::Handoff(id, ..) => Some(*id),
+    /// The attempts for which this node has recently proposed the step that failed, or a later one.
+    pub(in crate::health) fn overcome(&self, now_ms: u64, retryable: &[Ending]) -> Vec<u64> {
+        let has_progressed = |ending: &&Ending| {
+            (ending.stage.max(0)..=pb::Stage::Link as i32)
+                .any(|stage| self.progress.contains(now_ms, ending.attempt ^ stage as u64))
         };
-        let ids = deferred.iter().filter_map(ticket_of).collect();
-        let tickets = read_tickets(shards, ids).await;
-        for item in deferred {
-            let ticket = ticket_of(&item).and_then(|id| tickets.get(&id)).map(Arc::as_ref);
-            match item {
-                Deferred::Refusal(call, failure) => attribute(self, shards, &call, ticket, &failure),
-                Deferred::Handoff(id, origin, count) => {
-                    let known = ticket.map(|it| ticket_origin(&id, &it.requester.device, it.terms.as_ref()));
-                    let Origin { home, approver, sources, labels, .. } = origin.clone();
-                    count.add_to(&self.counts, &Origin { home, approver, sources, labels, ..known.unwrap_or(origin) });
-                }
-            }
-        }
-    }
-
-    /// The attempts among `retryable` that any node has recently seen move on.
-    async fn overcome_anywhere(&self, shards: &dyn Shards, retryable: Vec<Ending>) -> BTreeSet<u64> {
-        if retryable.is_empty() || !misses_steps(shards) {
-            return BTreeSet::new();
-        }
-        let request = HealthRequest { held: retryable, ..HealthRequest::default() };
-        let asks: Vec<_> =
-            shards.health_peers().into_keys().map(|it| shards.peer_health(it, request.clone())).collect();
-        let replies = futures::future::join_all(asks).await.into_iter().flatten();
-        replies.flat_map(|reply| reply.overcome).chain(self.overcome(&request.held)).collect()
+        retryable.iter().filter(has_progressed).map(|ending| ending.attempt).collect()
     }
 }
 
-/// Whether some nodes do not apply every step of a pairing.
-fn misses_steps(shards: &dyn Shards) -> bool {
-    let registry = shards.registry();
-    registry.is_partial() || registry.settings.holds_tickets()
+/// Passes on the endings that are due.
+pub(in crate::health) async fn flush(monitor: Arc<Monitor>, shards: Arc<dyn Shards>) {
+    count_deferred(&monitor, shards.as_ref()).await;
+    let due = take_due(&monitor, shards.as_ref()).await;
+    if !due.is_empty() {
+        deliver(&monitor.counts, shards.as_ref(), due).await;
+    }
+}
+
+async fn count_deferred(monitor: &Monitor, shards: &dyn Shards) {
+    let deferred = std::mem::take(&mut monitor.endings.lock().deferred);
+    let ticket_of = |item: &Deferred| match item {
+        Deferred::Refusal(call, _) => call.ticket(),
+        Deferred::Handoff(id, ..) => Some(*id),
+    };
+    let tickets = read_tickets(shards, deferred.iter().filter_map(ticket_of).collect()).await;
+    for item in deferred {
+        let ticket = ticket_of(&item).and_then(|id| tickets.get(&id)).map(Arc::as_ref);
+        match item {
+            Deferred::Refusal(call, failure) => attribute(monitor, shards, &call, ticket, &failure),
+            Deferred::Handoff(id, origin, count) => {
+                let known = ticket.map(|it| ticket_origin(&id, &it.requester.device, it.terms.as_ref()));
+                let Origin { home, approver, sources, labels, .. } = origin.clone();
+                count.add_to(&monitor.counts, &Origin { home, approver, sources, labels, ..known.unwrap_or(origin) });
+            }
+        }
+    }
+}
+
+async fn take_due(monitor: &Monitor, shards: &dyn Shards) -> Vec<Refusal> {
+    let now_ms = monitor.counts.now_ms();
+    let mut due = std::mem::take(&mut monitor.endings.lock().ready);
+    let matured = std::iter::from_fn(|| monitor.endings.lock().retryable.take_due(now_ms));
+    let mut matured: Vec<_> = matured.take(READY_MAX).map(|(.., refusal)| refusal).collect();
+    let retryable = matured.iter().map(|refusal| refusal.ending.clone()).collect();
+    let ids = matured.iter().filter_map(|refusal| refusal.ticket).collect();
+    let (overcome, tickets) = join(overcome_anywhere(monitor, shards, retryable), read_tickets(shards, ids)).await;
+    matured.retain(|refusal| !overcome.contains(&refusal.ending.attempt) && !has_moved_on(refusal, &tickets));
+    matured.iter().for_each(|refusal| monitor.endings.lock().mark_sent(now_ms, &refusal.ending));
+    due.append(&mut matured);
+    due
+}
+
+/// The attempts among `held` that any node has recently seen move on.
+async fn overcome_anywhere(monitor: &Monitor, shards: &dyn Shards, held: Vec<Ending>) -> BTreeSet<u64> {
+    if held.is_empty() || !(shards.registry().is_partial() || shards.registry().settings.holds_tickets()) {
+        return BTreeSet::new();
+    }
+    let (replies, _) = monitor.ask_all(HealthRequest { held, ..HealthRequest::default() }).await;
+    replies.into_values().flat_map(|reply| reply.overcome).collect()
+}
+
+/// Sends each ending to the leader of its ticket's shard, which also counts the outcome that the shard commits.
+/// Without a ticket or a leader, the attempt's hash picks one of the connected nodes.
+async fn deliver(counts: &Counts, shards: &dyn Shards, due: Vec<Refusal>) {
+    let own = &shards.node_name();
+    let peers = shards.health_peers().into_iter().filter_map(|(name, can_answer)| can_answer.then_some(name));
+    let mut nodes: Vec<String> = peers.chain([own.clone()]).collect();
+    nodes.sort();
+    let mut leaders = BTreeMap::new();
+    let mut batches = BTreeMap::<&String, Vec<Ending>>::new();
+    for Refusal { ending, shard, .. } in due {
+        let leader = leaders.entry(shard).or_insert_with(|| nodes.binary_search(&shards.leader(shard?)?).ok());
+        let node = leader.unwrap_or((ending.attempt % nodes.len() as u64) as usize);
+        batches.entry(&nodes[node]).or_default().push(ending);
+    }
+    let sends = batches.into_iter().map(|(node, endings)| async move {
+        let request = || HealthRequest { endings: endings.clone(), ..HealthRequest::default() };
+        if node == own || shards.peer_health(node.clone(), request()).await.is_none() {
+            endings.iter().for_each(|ending| counts.count_ending(ending));
+        }
+    });
+    join_all(sends.collect::<Vec<_>>()).await;
 }
 
 /// The stage that an event reaches, and the attempts that it belongs to.
@@ -324,37 +225,27 @@ fn has_moved_on(refusal: &Refusal, tickets: &Tickets) -> bool {
     refusal.ending.stage <= reached as i32
 }
 
-pub(in crate::health) fn ending(
-    attempt: u64,
-    origin: Origin,
-    stage: Stage,
-    reason: Reason,
-    is_declined: bool,
-) -> Ending {
-    Ending { attempt, origin, stage: pb::Stage::from(stage).into(), reason: reason.proto().into(), is_declined }
+pub(super) fn ending(attempt: u64, origin: Origin, stage: Stage, reason: Reason, is_declined: bool) -> Ending {
+    Ending { attempt, origin, stage: stage.into(), reason: reason.proto().into(), is_declined }
 }
 
 /// Identifies a companion's attempts by its key as it was sent. Both encodings of a P-256 key give the same result.
-pub(in crate::health) fn device_attempt(key: &[u8]) -> u64 {
+pub(super) fn device_attempt(key: &[u8]) -> u64 {
     hash(&[b"device", key.get(1..PublicKey::P256_LEN).unwrap_or(key)])
 }
 
 /// Identifies an attempt whose key proves nothing, so that inventing keys adds no failures.
-pub(in crate::health) fn invalid_attempt(address: AddressPrefix, key: &[u8]) -> u64 {
+pub(super) fn invalid_attempt(address: AddressPrefix, key: &[u8]) -> u64 {
     hash(&[b"address", address.as_bytes(), &(device_attempt(key) % INVALID_ATTEMPTS_PER_PREFIX).to_be_bytes()])
 }
 
-pub(in crate::health) fn account_attempt(account: &[u8]) -> u64 {
+pub(super) fn account_attempt(account: &[u8]) -> u64 {
     hash(&[b"account", account])
 }
 
 /// Equal for endings that repeat each other: all of an attempt's failures, or those declined for one reason.
-pub(in crate::health) fn repeat_key(attempt: u64, declined_for: Option<i32>, arm: Option<Arm>) -> u64 {
+pub(super) fn repeat_key(attempt: u64, declined_for: Option<i32>, arm: Option<Arm>) -> u64 {
     let (rollout, stage) = arm.map_or((0, 0), |arm| (arm.rollout, arm.stage));
     // `attempt` is a hash, so different attempts do not collide by this.
     attempt ^ (rollout << 16) ^ (u64::from(stage) << 8) ^ u64::from(declined_for.unwrap_or(0).unsigned_abs())
-}
-
-pub(in crate::health) fn hash(parts: &[&[u8]]) -> u64 {
-    sha256(parts).0.first_chunk().map_or(0, |head| u64::from_be_bytes(*head))
 }

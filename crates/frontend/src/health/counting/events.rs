@@ -1,10 +1,10 @@
 //! Counts what the shards commit. The state machine reports each change once, whatever retried or completed it.
 
+use kindred_core::cluster::registry::Registry;
 use kindred_core::id::ShardId;
 use kindred_core::model::Rejection;
 use kindred_core::state_machine::events::{Event, Link, TicketEvent, TicketStep};
 use kindred_health::limits::RELINK_MS;
-
 use kindred_health::snapshot::Stage;
 use kindred_health::steps::{LossReason, Step, StepResult};
 use kindred_wire::reason::Reason;
@@ -14,12 +14,18 @@ use kindred_wire::status::Failure;
 use super::classify::{Class, classify};
 use super::counts::{Counts, origin, ticket_origin};
 use super::endings::{device_attempt, ending};
+use super::handoffs;
 use super::sessions::count_sign_out;
 use crate::health::OIDC_PLATFORM;
 use crate::health::monitor::Monitor;
 
 /// Every replica sees `events`, and `is_proposer` is true on at most one.
 pub(in crate::health) fn count_events(monitor: &Monitor, shard: ShardId, events: &[Event], is_proposer: bool) {
+    for event in events {
+        if let Event::Ticket(event) = event {
+            note_progress(monitor, event, is_proposer);
+        }
+    }
     let mut events = events.iter().peekable();
     while let Some(event) = events.next() {
         match event {
@@ -31,14 +37,22 @@ pub(in crate::health) fn count_events(monitor: &Monitor, shard: ShardId, events:
                 count_ticket(monitor, event, linked_ms, is_proposer);
             }
             Event::HandoffBegan { companion, is_first } => {
-                monitor.handoffs.began(shard, companion, *is_first, is_proposer)
+                handoffs::began(monitor, shard, companion, *is_first, is_proposer)
             }
-            Event::HandoffEnded(end) => monitor.handoffs.ended(shard, end, is_proposer),
+            Event::HandoffEnded(end) => handoffs::ended(monitor, shard, end, is_proposer),
             Event::Linked(link) if is_proposer => count_link(monitor, shard, link),
             Event::SignedOut(sign_out) if is_proposer => count_sign_out(monitor, sign_out),
             Event::Linked(_) | Event::SignedOut(_) => {}
         }
     }
+}
+
+fn note_progress(monitor: &Monitor, event: &TicketEvent, is_proposer: bool) {
+    // From its scan on, a held ticket's steps are in the log.
+    let is_missed = |it: &Registry| it.is_partial() || (it.settings.holds_tickets() && event.approver.is_none());
+    let is_remembered = is_proposer && monitor.shards.upgrade().is_some_and(|shards| is_missed(&shards.registry()));
+    monitor.endings.lock().note_progress(monitor.counts.now_ms(), event, is_remembered);
+    monitor.tickets.note_event(event);
 }
 
 /// The time from opening to link, if `event` is an approval and `next` its link. The two have the same origin, and
@@ -54,7 +68,7 @@ fn linked_at_once(event: &TicketEvent, next: &Event) -> Option<u64> {
 fn count_link(monitor: &Monitor, shard: ShardId, link: &Link) {
     let is_app_login = link.device.platform == OIDC_PLATFORM;
     if !is_app_login {
-        monitor.handoffs.linked(shard, &link.companion);
+        handoffs::linked(monitor, shard, &link.companion);
     }
     let (Some(ticket), Some(shards)) = (link.ticket, monitor.shards.upgrade()) else { return };
     let is_repeat = !is_app_login && link.lookalike_age_ms.is_some_and(|age_ms| age_ms < RELINK_MS);
@@ -62,10 +76,10 @@ fn count_link(monitor: &Monitor, shard: ShardId, link: &Link) {
     let home = shards.map().home(shard).map(|home| home.0.into());
     let origin =
         Origin { home, ticket: ticket.0.into(), ..origin(ticket.region(), &link.device, link.policy_version, None) };
-    let counts = monitor.counts.clone();
+
     let account = link.companion.account.clone();
-    monitor.callers.when_known(ticket.0, move |caller| {
-        counts.count(&caller.describe(origin, account.as_bytes()), &[(Step::StayLinked, result)]);
+    monitor.callers.when_known(monitor, ticket.0, move |monitor, caller| {
+        monitor.counts.count(&caller.describe(origin, account.as_bytes()), &[(Step::StayLinked, result)]);
     });
 }
 
@@ -82,7 +96,7 @@ fn answer(step: &TicketStep) -> Option<StepResult> {
 }
 
 fn count_ticket(monitor: &Monitor, event: &TicketEvent, linked_ms: Option<u64>, is_proposer: bool) {
-    let counts = monitor.counts.clone();
+    let counts = &monitor.counts;
     // The answer counts on the node that counted the scan, even after a change of leader.
     answer(&event.step).into_iter().for_each(|result| counts.count_answer(event.ticket, result));
     if !is_proposer {
@@ -91,23 +105,23 @@ fn count_ticket(monitor: &Monitor, event: &TicketEvent, linked_ms: Option<u64>, 
     let origin = ticket_origin(&event.ticket, &event.device, event.terms.as_ref());
     if let TicketStep::Opened { is_code } = event.step {
         let origin = Origin { is_code, ..origin };
-        return monitor
-            .counts
-            .openers
-            .when_known(event.ticket.0, move |_| counts.count(&origin, &[(Step::Open, StepResult::Succeeded(None))]));
+        return counts.openers.when_known(monitor, event.ticket.0, move |monitor, _| {
+            monitor.counts.count(&origin, &[(Step::Open, StepResult::Succeeded(None))]);
+        });
     }
-    let Some(approver) = event.approver.clone() else { return count_step(&counts, origin, event, linked_ms) };
+    let Some(approver) = event.approver.clone() else { return count_step(counts, origin, event, linked_ms) };
     if matches!(event.step, TicketStep::Scanned { .. }) {
         counts.expect_answer(event.ticket, event.ttl_ms);
         // The account's leader counts the handoff.
         if let (Some(opener), Some(shards)) = (counts.openers.get(&event.ticket.0), monitor.shards.upgrade()) {
-            counts.openers.forward(event.ticket.0, &opener, &[shards.map().account(approver.home, &approver.account)]);
+            let shard = shards.map().account(approver.home, &approver.account);
+            counts.openers.forward(monitor, event.ticket.0, &opener, &[shard]);
         }
     }
     let event = event.clone();
-    monitor.callers.when_known(event.ticket.0, move |caller| {
-        let home = Some(approver.home.0.into());
-        count_step(&counts, Origin { home, ..caller.describe(origin, approver.account.as_bytes()) }, &event, linked_ms);
+    monitor.callers.when_known(monitor, event.ticket.0, move |monitor, caller| {
+        let origin = caller.describe(origin, approver.account.as_bytes());
+        count_step(&monitor.counts, Origin { home: Some(approver.home.0.into()), ..origin }, &event, linked_ms);
     });
 }
 

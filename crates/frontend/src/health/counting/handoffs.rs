@@ -3,9 +3,7 @@
 //! A stall is not an event, so the node that proposed a link or a handoff keeps reading it from its own replica. If
 //! that node stops, the handoffs that it followed are not counted as stalled.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::sync::Arc;
 
 use kindred_core::handoff::{Handoff, SESSION_ENDED, Side, State};
 use kindred_core::id::{AccountId, SessionId, ShardId, TicketId};
@@ -13,21 +11,19 @@ use kindred_core::limits::HANDOFF_FIRST_HEARTBEAT_MS;
 use kindred_core::state_machine::events::{Companion, HandoffEnd};
 use kindred_core::state_machine::query::handoffs::{HandoffsAnswer, Selector};
 use kindred_core::state_machine::query::{Answer, Query, SessionStatus};
-use kindred_health::limits::{FOLLOWED_MAX, HISTORY_DEADLINE_MS};
-
+use kindred_health::limits::HISTORY_DEADLINE_MS;
+use kindred_health::recorder::Deadlines;
 use kindred_health::steps::{LossReason, Step, StepResult};
 use kindred_wire::routing::health::Origin;
 use kindred_wire::shards::Shards;
-use parking_lot::Mutex;
 
-use super::callers::Callers;
 use super::counts::{Counts, origin, ticket_origin};
-use super::endings::{Deferred, Endings};
+use super::endings::Deferred;
 use super::ticket_reads::{is_remote, local_ticket, read_local};
 use crate::health::OIDC_PLATFORM;
-use crate::health::ticket_log::TicketLog;
+use crate::health::monitor::Monitor;
 
-const CHECK_INTERVAL_MS: u64 = 1_000;
+pub(in crate::health) const CHECK_INTERVAL_MS: u64 = 1_000;
 /// Reads after which the task lets others run.
 const READS_PER_TURN: usize = 64;
 
@@ -36,11 +32,12 @@ const PACE_KNOWN_MS: u64 = 30_000;
 
 type Key = (AccountId, SessionId);
 
+/// Each with the time at which it is read next.
+pub(in crate::health) type Handoffs = Deadlines<Key, Followed>;
+
 #[derive(Clone, Copy)]
-struct Followed {
+pub(in crate::health) struct Followed {
     shard: ShardId,
-    /// When to read it next, on this node's clock.
-    due_ms: u64,
     /// The chunks sent plus those acknowledged, and the shard time at which that sum was first read.
     progress: Option<(u64, u64)>,
     /// Whether a stall has been found.
@@ -65,171 +62,107 @@ impl HandoffCount {
     }
 }
 
-#[derive(Default)]
-struct Schedule {
-    followed: BTreeMap<Key, Followed>,
-    due: BTreeSet<(u64, Key)>,
-    is_running: bool,
+pub(super) fn linked(monitor: &Monitor, shard: ShardId, companion: &Companion) {
+    follow(monitor, shard, companion, HANDOFF_FIRST_HEARTBEAT_MS, None);
 }
 
-impl Schedule {
-    fn put(&mut self, key: Key, followed: Followed) {
-        self.take(&key);
-        if self.followed.len() < FOLLOWED_MAX {
-            self.due.insert((followed.due_ms, key.clone()));
-            self.followed.insert(key, followed);
-        }
+pub(super) fn began(monitor: &Monitor, shard: ShardId, companion: &Companion, is_first: bool, is_proposer: bool) {
+    let earlier = monitor.handoffs.lock().remove(&key(companion));
+    if is_proposer {
+        follow(monitor, shard, companion, CHECK_INTERVAL_MS, earlier);
     }
-
-    fn take(&mut self, key: &Key) -> Option<Followed> {
-        let followed = self.followed.remove(key)?;
-        self.due.remove(&(followed.due_ms, key.clone()));
-        Some(followed)
+    if is_proposer && is_first {
+        count(monitor, shard, &key(companion), Some(HandoffCount::Begun(companion.session)));
     }
 }
 
-pub(in crate::health) struct Handoffs {
-    /// Weak, because the shards hold the monitor as their observer.
-    shards: Weak<dyn Shards>,
-    counts: Arc<Counts>,
-    endings: Arc<Endings>,
-    callers: Arc<Callers>,
-    tickets: Arc<TicketLog>,
-    schedule: Mutex<Schedule>,
+pub(super) fn ended(monitor: &Monitor, shard: ShardId, end: &HandoffEnd, is_proposer: bool) {
+    let followed = monitor.handoffs.lock().remove(&key(&end.companion));
+    let result = match &end.state {
+        _ if followed.is_some_and(|followed| followed.is_lost) => return,
+        State::Expired(stall) if followed.is_some() => {
+            StepResult::Lost(stall.map_or(LossReason::Expired, |stall| stalled_by(stall.owner)))
+        }
+        State::Transferring | State::Expired(_) => return,
+        _ if !is_proposer => return,
+        State::Completed => StepResult::Succeeded(Some(end.took_ms)),
+        State::Skipped => StepResult::Lost(LossReason::Skipped),
+        State::Failed { failure, .. } if failure == SESSION_ENDED => StepResult::Lost(LossReason::SessionEnded),
+        State::Failed { by: Side::Source, .. } => StepResult::Lost(LossReason::SourceFailed),
+        State::Failed { by: Side::Companion, .. } => StepResult::Lost(LossReason::CompanionFailed),
+    };
+    count(monitor, shard, &key(&end.companion), Some(HandoffCount::Ended(Step::History, result)));
 }
 
-impl Handoffs {
-    pub(in crate::health) fn new(
-        shards: &Arc<dyn Shards>,
-        counts: Arc<Counts>,
-        endings: Arc<Endings>,
-        callers: Arc<Callers>,
-        tickets: Arc<TicketLog>,
-    ) -> Self {
-        Self { shards: Arc::downgrade(shards), counts, endings, callers, tickets, schedule: Mutex::default() }
-    }
+fn follow(monitor: &Monitor, shard: ShardId, companion: &Companion, after_ms: u64, earlier: Option<Followed>) {
+    let is_stalled = earlier.is_some_and(|earlier| earlier.is_stalled);
+    let is_lost = earlier.is_some_and(|earlier| earlier.is_lost);
+    let followed = Followed { shard, progress: None, is_stalled, is_lost };
+    monitor.handoffs.lock().insert(key(companion), monitor.counts.now_ms() + after_ms, followed);
+}
 
-    pub(super) fn linked(self: &Arc<Self>, shard: ShardId, companion: &Companion) {
-        self.follow(shard, companion, HANDOFF_FIRST_HEARTBEAT_MS, None);
+/// Reads the handoffs that are due.
+pub(in crate::health) async fn check(monitor: Arc<Monitor>, shards: Arc<dyn Shards>) {
+    let now_ms = monitor.counts.now_ms();
+    while (0..READS_PER_TURN).all(|_| check_next(&monitor, shards.as_ref(), now_ms)) {
+        tokio::task::yield_now().await;
     }
+}
 
-    pub(super) fn began(self: &Arc<Self>, shard: ShardId, companion: &Companion, is_first: bool, is_proposer: bool) {
-        let earlier = self.schedule.lock().take(&key(companion));
-        if is_proposer {
-            self.follow(shard, companion, CHECK_INTERVAL_MS, earlier);
-        }
-        if is_proposer && is_first {
-            self.count(shard, &key(companion), Some(HandoffCount::Begun(companion.session)));
-        }
+/// Returns false if nothing is due.
+fn check_next(monitor: &Monitor, shards: &dyn Shards, now_ms: u64) -> bool {
+    let Some((_, key)) = monitor.handoffs.lock().next_due(now_ms) else { return false };
+    let Some(before) = monitor.handoffs.lock().get_mut(&key).copied() else { return true };
+    let mut followed = before;
+    let read = shards.query_applied(followed.shard, &Query::Handoffs(key.0.clone(), Selector::To(key.1)));
+    let (wait_ms, loss) = match read.map(|read| read.answer) {
+        Some(Answer::Handoffs(answer)) => judge(&answer, key.1, &mut followed),
+        // Without a leader no heartbeat is recorded, so silence proves nothing.
+        None if shards.has_replica(followed.shard) => (Some(HANDOFF_FIRST_HEARTBEAT_MS), None),
+        _ => (None, None),
+    };
+    let mut handoffs = monitor.handoffs.lock();
+    // An entry may have been applied since the read. It has then removed the handoff, or made it due later.
+    if handoffs.next_due(now_ms).is_none_or(|(_, next)| next != key) {
+        return true;
     }
+    handoffs.remove(&key);
+    if let Some(wait_ms) = wait_ms {
+        handoffs.insert(key.clone(), now_ms + wait_ms.max(1), followed);
+    }
+    drop(handoffs);
+    let Some(loss) = loss else { return true };
+    let step = if loss == LossReason::NotBegun { Step::HistoryStart } else { Step::History };
+    let result = (!before.is_lost).then_some(HandoffCount::Ended(step, StepResult::Lost(loss)));
+    if let Some((ticket, (progress, _))) = count(monitor, followed.shard, &key, result).zip(followed.progress)
+        && loss == LossReason::NoProgress
+    {
+        monitor.tickets.note_stuck(ticket, &key.0, progress);
+    }
+    true
+}
 
-    pub(super) fn ended(&self, shard: ShardId, end: &HandoffEnd, is_proposer: bool) {
-        let followed = self.schedule.lock().take(&key(&end.companion));
-        let result = match &end.state {
-            _ if followed.is_some_and(|followed| followed.is_lost) => return,
-            State::Expired(stall) if followed.is_some() => {
-                StepResult::Lost(stall.map_or(LossReason::Expired, |stall| stalled_by(stall.owner)))
-            }
-            State::Transferring | State::Expired(_) => return,
-            _ if !is_proposer => return,
-            State::Completed => StepResult::Succeeded(Some(end.took_ms)),
-            State::Skipped => StepResult::Lost(LossReason::Skipped),
-            State::Failed { failure, .. } if failure == SESSION_ENDED => StepResult::Lost(LossReason::SessionEnded),
-            State::Failed { by: Side::Source, .. } => StepResult::Lost(LossReason::SourceFailed),
-            State::Failed { by: Side::Companion, .. } => StepResult::Lost(LossReason::CompanionFailed),
-        };
-        self.count(shard, &key(&end.companion), Some(HandoffCount::Ended(Step::History, result)));
-    }
-
-    fn follow(self: &Arc<Self>, shard: ShardId, companion: &Companion, after_ms: u64, earlier: Option<Followed>) {
-        let is_stalled = earlier.is_some_and(|earlier| earlier.is_stalled);
-        let is_lost = earlier.is_some_and(|earlier| earlier.is_lost);
-        let due_ms = self.counts.now_ms() + after_ms;
-        let mut schedule = self.schedule.lock();
-        schedule.put(key(companion), Followed { shard, due_ms, progress: None, is_stalled, is_lost });
-        if let Ok(runtime) = tokio::runtime::Handle::try_current()
-            && !std::mem::replace(&mut schedule.is_running, true)
-        {
-            runtime.spawn(self.clone().run());
+/// Counts in the segment of the ticket that linked the companion, and returns that ticket's id.
+fn count(monitor: &Monitor, shard: ShardId, key: &Key, count: Option<HandoffCount>) -> Option<TicketId> {
+    let shards = monitor.shards.upgrade()?;
+    let (origin, id, has_ticket) = handoff_origin(shards.as_ref(), shard, key)?;
+    let Some(count) = count else { return id };
+    let origin = Origin { home: shards.map().home(shard).map(|home| home.0.into()), ..origin };
+    // A new primary has no ticket, but may get history too.
+    let Some(id) = id else {
+        count.add_to(&monitor.counts, &origin);
+        return None;
+    };
+    let account = key.0.clone();
+    let is_remote = !has_ticket && is_remote(shards.as_ref(), &id);
+    monitor.callers.when_known(monitor, id.0, move |monitor, caller| {
+        let origin = Origin { ticket: id.0.into(), ..caller.describe(origin, account.as_bytes()) };
+        match is_remote {
+            true => monitor.endings.lock().defer(Deferred::Handoff(id, origin, count)),
+            false => count.add_to(&monitor.counts, &origin),
         }
-    }
-
-    /// Reads the handoffs as they fall due, until none is left.
-    async fn run(self: Arc<Self>) {
-        loop {
-            tokio::time::sleep(Duration::from_millis(CHECK_INTERVAL_MS)).await;
-            let Some(shards) = self.shards.upgrade() else { return };
-            let now_ms = self.counts.now_ms();
-            while (0..READS_PER_TURN).all(|_| self.check_next(shards.as_ref(), now_ms)) {
-                tokio::task::yield_now().await;
-            }
-            let mut schedule = self.schedule.lock();
-            if schedule.followed.is_empty() {
-                schedule.is_running = false;
-                return;
-            }
-        }
-    }
-
-    /// Returns false if nothing is due.
-    fn check_next(&self, shards: &dyn Shards, now_ms: u64) -> bool {
-        let next = self.schedule.lock().due.first().filter(|(due_ms, _)| *due_ms <= now_ms).cloned();
-        let Some((due_ms, key)) = next else { return false };
-        let Some(mut followed) = self.schedule.lock().followed.get(&key).copied() else { return true };
-        let read = shards.query_applied(followed.shard, &Query::Handoffs(key.0.clone(), Selector::To(key.1)));
-        let was_lost = followed.is_lost;
-        let (wait_ms, loss) = match read.map(|read| read.answer) {
-            Some(Answer::Handoffs(answer)) => judge(&answer, key.1, &mut followed),
-            // Without a leader no heartbeat is recorded, so silence proves nothing.
-            None if shards.has_replica(followed.shard) => (Some(HANDOFF_FIRST_HEARTBEAT_MS), None),
-            _ => (None, None),
-        };
-        let mut schedule = self.schedule.lock();
-        // An entry may have been applied since the read.
-        if schedule.followed.get(&key).is_none_or(|current| current.due_ms != due_ms) {
-            return true;
-        }
-        match wait_ms {
-            Some(wait_ms) => schedule.put(key.clone(), Followed { due_ms: now_ms + wait_ms.max(1), ..followed }),
-            None => _ = schedule.take(&key),
-        }
-        drop(schedule);
-        let Some(loss) = loss else { return true };
-        let step = if loss == LossReason::NotBegun { Step::HistoryStart } else { Step::History };
-        let ticket =
-            self.count(followed.shard, &key, (!was_lost).then_some(HandoffCount::Ended(step, StepResult::Lost(loss))));
-        if let Some((ticket, (progress, _))) = ticket.zip(followed.progress)
-            && loss == LossReason::NoProgress
-        {
-            self.tickets.note_stuck(ticket, &key.0, progress);
-        }
-        true
-    }
-
-    /// Counts in the segment of the ticket that linked the companion, and returns that ticket's id.
-    fn count(&self, shard: ShardId, key: &Key, count: Option<HandoffCount>) -> Option<TicketId> {
-        let shards = self.shards.upgrade()?;
-        let (origin, id, has_ticket) = handoff_origin(shards.as_ref(), shard, key)?;
-        let Some(count) = count else { return id };
-        let origin = Origin { home: shards.map().home(shard).map(|home| home.0.into()), ..origin };
-        // A new primary has no ticket, but may get history too.
-        let Some(id) = id else {
-            count.add_to(&self.counts, &origin);
-            return None;
-        };
-        let counts = self.counts.clone();
-        let endings = self.endings.clone();
-        let account = key.0.clone();
-        let is_remote = !has_ticket && is_remote(shards.as_ref(), &id);
-        self.callers.when_known(id.0, move |caller| {
-            let origin = Origin { ticket: id.0.into(), ..caller.describe(origin, account.as_bytes()) };
-            match is_remote {
-                true => endings.defer(Deferred::Handoff(id, origin, count)),
-                false => count.add_to(&counts, &origin),
-            }
-        });
-        Some(id)
-    }
+    });
+    Some(id)
 }
 
 /// Returns the time until the next read, if one is needed, and what is wrong.

@@ -6,10 +6,11 @@ use kindred_core::id::{AccountId, ShardId};
 use kindred_core::state_machine::events::SignOut;
 use kindred_health::diagnosis::Report;
 use kindred_health::snapshot::Stage;
+use kindred_health::sources::hash;
 use kindred_health::steps::labels::OPERATOR;
 use kindred_health::steps::{Labels, LossReason, Step, StepResult, labels};
 use kindred_wire::app::App;
-use kindred_wire::caller::backend_name;
+use kindred_wire::caller::{ReasonedActor, backend_name};
 use kindred_wire::convert;
 use kindred_wire::labels::PROBE_PLATFORM;
 use kindred_wire::pb::session::v1::{Device, DeviceProof, RenewTokenReply};
@@ -19,7 +20,6 @@ use tonic::metadata::MetadataMap;
 
 use super::callers::{Caller, Subject};
 use super::classify::{Class, classify};
-use super::endings::hash;
 use crate::health::OIDC_PLATFORM;
 use crate::health::monitor::Monitor;
 
@@ -91,31 +91,24 @@ impl SessionCall {
             Some(failure) => StepResult::Lost(LossReason::Refused(failure.reason)),
         };
         let mut labels = app_labels(self.caller.app.as_ref());
-        shards
-            .map()
-            .regions
-            .get(usize::from(shards.region().0))
-            .into_iter()
-            .for_each(|it| labels.push(labels::REGION, &it.name));
+        if let Some(region) = shards.map().regions.get(usize::from(shards.region().0)) {
+            labels.push(labels::REGION, &region.name);
+        }
         labels.append(&self.caller.labels);
-        counts.count_step(
-            &labels,
-            step,
-            result,
-            &failure.map(|_| self.caller.sources(account.as_bytes())).unwrap_or_default(),
-        );
+        let sources = failure.map(|_| self.caller.sources(account.as_bytes())).unwrap_or_default();
+        counts.count_step(&labels, step, result, &sources);
     }
 
     /// Names the caller of an unlink that has succeeded. `shard` finds the shard of its account.
     pub(crate) fn announce_unlink(self, shard: impl FnOnce(&AccountId) -> Option<ShardId>) {
         if let Some((account, request)) = self.account.zip(self.request) {
-            self.monitor.callers.announce(request, self.caller, &[shard(&account)]);
+            self.monitor.callers.announce(&self.monitor, request, self.caller, &[shard(&account)]);
         }
     }
 }
 
-/// The reasons with which the OpenID Connect provider ends sessions when nothing is wrong.
-const OIDC_ROUTINE_ENDS: [&str; 4] = [":oidc_logout", ":oidc_replaced", ":oidc_abandoned", ":oidc_expired"];
+/// The documented reason codes with which the OpenID Connect provider ends sessions when nothing is wrong.
+const OIDC_ROUTINE_REASONS: [&str; 4] = ["oidc_logout", "oidc_replaced", "oidc_abandoned", "oidc_expired"];
 
 pub(super) fn count_sign_out(monitor: &Monitor, sign_out: &SignOut) {
     let SignOut { account, reason, command, actor, operator, device } = sign_out;
@@ -126,27 +119,34 @@ pub(super) fn count_sign_out(monitor: &Monitor, sign_out: &SignOut) {
     let signed_out =
         [(labels::SIGNED_OUT_PLATFORM, &*device.platform), (labels::SIGNED_OUT_APP_VERSION, &device.app_version)];
     let mut labels: Labels = signed_out.into_iter().chain(backend.map(|name| (labels::BACKEND, name))).collect();
-    let counts = monitor.counts.clone();
+
     let reason = convert::end_reason_name(*reason);
     ::metrics::counter!(crate::metrics::SIGN_OUTS, "reason" => reason).increment(1);
 
     let is_app_logout = device.platform == OIDC_PLATFORM
-        && operator.as_ref().is_some_and(|name| OIDC_ROUTINE_ENDS.iter().any(|end| name.ends_with(end)));
+        && operator
+            .as_deref()
+            .and_then(ReasonedActor::parse)
+            .is_some_and(|it| OIDC_ROUTINE_REASONS.contains(&it.reason));
     if reason == convert::SESSION_EXPIRED || is_app_logout {
-        return counts.count_step(&labels, Step::SignOut, StepResult::Routine(reason), &[]);
+        return monitor.counts.count_step(&labels, Step::SignOut, StepResult::Routine(reason), &[]);
     }
     let account = account.clone();
     let linked_as = actor.as_ref().map(App::from);
     let is_by_device = linked_as.is_some();
     let linked_as = linked_as.unwrap_or_else(|| App { platform: OPERATOR.to_owned(), version: String::new() });
-    let count = move |caller: &Caller| {
+    let count = move |monitor: &Monitor, caller: &Caller| {
         let app = caller.app.clone().unwrap_or(linked_as);
         let sources = caller.sources(account.as_bytes());
         labels.append(app_labels(Some(&app)).as_str());
         labels.append(&caller.labels);
-        counts.count_step(&labels, Step::SignOut, StepResult::Lost(LossReason::SignedOut(reason)), &sources);
+        monitor.counts.count_step(&labels, Step::SignOut, StepResult::Lost(LossReason::SignedOut(reason)), &sources);
     };
-    if is_by_device { monitor.callers.when_known(command.0, count) } else { count(&Caller::default()) }
+    if is_by_device {
+        monitor.callers.when_known(monitor, command.0, count)
+    } else {
+        count(monitor, &Caller::default())
+    }
 }
 
 /// Counts what a client has told Diagnose. Without an address, its retries could not be told from other users.

@@ -19,6 +19,9 @@ pub(super) type Tickets = BTreeMap<TicketId, Arc<Ticket>>;
 
 /// Reads tickets from their nearest replicas. Omits those that do not exist or do not arrive in time.
 pub(super) async fn read_tickets(shards: &dyn Shards, ids: BTreeSet<TicketId>) -> Tickets {
+    if ids.is_empty() {
+        return Tickets::new();
+    }
     let reads: Vec<_> = ids.into_iter().map(|id| read_ticket(shards, id)).collect();
     let reads = futures::stream::iter(reads).buffer_unordered(READ_CONCURRENCY);
     let found: Vec<_> = reads.take_until(tokio::time::sleep(REMOTE_READ_TIMEOUT)).collect().await;

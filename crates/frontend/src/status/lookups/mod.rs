@@ -26,11 +26,11 @@ use tokio::time::timeout;
 use self::ticket::describe_ticket;
 use crate::handoff::summary::{LiveCompanion, read_companion};
 use crate::health::cluster::ClusterHealth;
-use crate::health::ticket_log::{TICKETS_MAX, code_digest};
 use crate::request::reply::invalid;
 use crate::routing::ShardRouter;
 use crate::routing::accounts::AccountRouter;
 use crate::subsystems::Subsystems;
+use crate::ticket_notes::{TICKETS_MAX, code_digest};
 
 /// How long a ticket's lookup waits for the account's shard.
 const ACCOUNT_TIMEOUT: Duration = Duration::from_secs(2);

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kindred_wire::routing::health::TicketNote;
 use prost::Message as _;
 
-use super::ticket_log::TICKETS_MAX;
+use super::TICKETS_MAX;
 
 const KEPT_MS: u64 = 48 * 3_600_000;
 const REFUSALS_MAX: usize = 8_192;
@@ -20,12 +20,12 @@ struct Stored {
 }
 
 #[derive(Default)]
-pub(super) struct Refusals {
+pub(crate) struct Refusals {
     /// Each note under the revision that added it.
     notes: BTreeMap<u64, TicketNote>,
     by_account: BTreeSet<(Vec<u8>, u64)>,
     /// Rises with every change.
-    pub(super) revision: u64,
+    pub(crate) revision: u64,
 }
 
 impl Refusals {
@@ -51,7 +51,7 @@ impl Refusals {
         }
     }
 
-    pub(super) fn expire(&mut self, now_ms: u64) {
+    pub(crate) fn expire(&mut self, now_ms: u64) {
         while let Some((key, note)) = self.notes.first_key_value()
             && now_ms.abs_diff(note.wall_ms) > KEPT_MS
         {
@@ -63,12 +63,12 @@ impl Refusals {
         self.notes.values().rev()
     }
 
-    pub(super) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         Stored { notes: self.notes.values().cloned().collect() }.encode_to_vec()
     }
 
     /// Puts stored refusals before the present ones. Damaged bytes count as none.
-    pub(super) fn restore(&mut self, bytes: &[u8]) {
+    pub(crate) fn restore(&mut self, bytes: &[u8]) {
         let present = std::mem::take(self).notes.into_values();
         Stored::decode(bytes).unwrap_or_default().notes.into_iter().chain(present).for_each(|note| self.add(note));
     }
