@@ -22,7 +22,7 @@ pub(super) struct Args {
     /// Only ids that start with this: text, or hex with a 0x prefix.
     #[arg(long, value_name = "PREFIX", allow_hyphen_values = true)]
     prefix: Option<String>,
-    /// Only accounts whose id or name contains this text, ignoring case. It may have to read every account.
+    /// Only accounts whose id or name contains each word, ignoring case and accents. It may have to read every account.
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     search: Option<String>,
     /// Start after this id. A page that is not the last says which id to pass.

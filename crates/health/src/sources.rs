@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use kindred_core::crypto::canonical::sha256;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 
 use crate::limits::SOURCES_MAX;
 
@@ -27,7 +27,8 @@ impl TryFrom<BTreeMap<String, u64>> for Sources {
 }
 
 pub fn hash(parts: &[&[u8]]) -> u64 {
-    sha256(parts).0.first_chunk().map_or(0, |head| u64::from_be_bytes(*head))
+    let digest = parts.iter().fold(Sha256::new(), Sha256::chain_update).finalize();
+    digest.as_slice().first_chunk().map_or(0, |head| u64::from_be_bytes(*head))
 }
 
 /// Nodes and gateways use the same hashes, so that a user whom both refuse counts once.

@@ -98,7 +98,7 @@ async fn with_account(mut page: Page, nodes: &Nodes, account: &AccountId, sessio
     match found {
         Ok(found) => page.push(summary(account, &found)),
         Err(error) if error.reason() == Some(Reason::AccountNotFound) => {
-            let help = "No account has exactly this id. If one had, it was deleted.";
+            let help = "No account has exactly this id. It may have been deleted, or it may be one of those below.";
             page.status = StatusCode::NOT_FOUND;
             page.push(Notice::new(Tone::Warning, "No such account", help));
             return page;

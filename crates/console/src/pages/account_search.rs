@@ -19,7 +19,7 @@ use crate::view::table::{Cell, Table};
 
 /// `after` is where an earlier search stopped.
 pub(super) async fn section(nodes: &Nodes, text: &str, after: Option<AccountId>) -> Section {
-    let section = Section::new("Similar accounts").hint("Their id or name contains the text.");
+    let section = Section::new("Similar accounts").hint("Their id or name contains each word.");
     let (found, next) = match search(nodes, text.trim(), after).await {
         Ok(found) => found,
         Err(error) => return section.with(Notice::failed("the accounts", &error)),

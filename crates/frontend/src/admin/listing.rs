@@ -19,6 +19,8 @@ use kindred_wire::reason::Reason;
 use kindred_wire::shards::Consistency;
 use kindred_wire::status::Failure;
 use tonic::{Request, Response, Status};
+use unicode_normalization::UnicodeNormalization as _;
+use unicode_normalization::char::is_combining_mark;
 
 use crate::request::reply::{invalid, unexpected};
 use crate::routing::ShardRouter;
@@ -85,10 +87,11 @@ impl AccountsService {
             self.read_shards(&shards, &selection, &mut merged).await?;
         }
         let mut page = merged.into_page(size);
-        let search = request.search.trim().to_lowercase();
-        let has_match = |text: &str| text.to_lowercase().contains(&search);
-        page.accounts
-            .retain(|it| search.is_empty() || has_match(&it.name) || has_match(&String::from_utf8_lossy(&it.account)));
+        if !request.search.is_empty() {
+            let search = folded(&request.search);
+            page.accounts
+                .retain(|it| has_words(&format!("{} {}", it.name, String::from_utf8_lossy(&it.account)), &search));
+        }
         Ok(page)
     }
 
@@ -163,4 +166,27 @@ fn optional_id(bytes: &[u8], field: &'static str) -> Result<Option<AccountId>, F
         return Err(invalid(field).expecting(format!("at most {ACCOUNT_ID_BYTES_MAX} bytes")));
     }
     Ok(AccountId::new(bytes))
+}
+
+/// Without case, accents and apostrophes, which a caller on the phone does not spell out.
+fn folded(text: &str) -> String {
+    text.nfkd().filter(|c| !is_combining_mark(*c) && !['\'', '’'].contains(c)).flat_map(char::to_lowercase).collect()
+}
+
+/// Whether `text` contains each word of the [`folded`] `search`.
+fn has_words(text: &str, search: &str) -> bool {
+    let text = folded(text);
+    search.split_whitespace().all(|word| text.contains(word))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_search_ignores_case_accents_apostrophes_and_the_order_of_words() {
+        let finds = |search| has_words("Ann de Müller-O'Brien user-7", &folded(search));
+        assert!(["muller ANN", "Mu\u{308}ller", "o’brien", "Ann Müller user-7"].into_iter().all(finds));
+        assert!(!finds("Ann Miller"));
+    }
 }

@@ -200,6 +200,12 @@ impl Drop for TrackedCall {
 fn refused(monitor: &Monitor, call: Call, failure: &Failure) {
     let Some(shards) = monitor.shards.upgrade() else { return };
     match call {
+        // The ticket's own attempt goes on, so this refusal is not the ticket's.
+        Call::Step(step) if failure.reason == Reason::TicketAlreadyUsed => {
+            if let Some(note) = step.note(None, None, failure.reason) {
+                monitor.tickets.note_refusal(TicketNote { ticket: Vec::new(), ..note }, step.stage, failure.reason);
+            }
+        }
         Call::Step(Step { stage, .. }) if classify(stage, failure).is_none() => {}
         Call::Step(Step { ticket: Some(id), .. }) if is_remote(shards.as_ref(), &id) => {
             monitor.endings.lock().defer(Deferred::Refusal(call, failure.clone()));

@@ -31,8 +31,8 @@ struct Pairing {
     arm: Option<Arm>,
 }
 
-/// An attempt whose loss is a silence. It counts at its deadline even if it succeeded at once, or the last window before
-/// a quiet night would hold only the losses. Its labels come from another node, possibly after its result.
+/// An attempt whose loss is a silence. It counts at its deadline even if it succeeded at once, or the last window
+/// before a quiet night would hold only the losses. Its labels come from another node, possibly after its result.
 #[derive(Default)]
 struct Awaited {
     pairing: Option<Pairing>,

@@ -88,6 +88,17 @@ async fn a_refused_scan_is_found_the_next_day_by_its_account_ticket_and_time() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_scan_of_a_used_code_is_found() {
+    let (cluster, mut phone) = Cluster::with_account("west").await;
+    let companion = Companion::new(&cluster).await;
+    let approval = companion.scan(&cluster, &mut phone).await.unwrap();
+    cluster.client(&["west"]).approve(&phone, &approval, cluster.request()).await.unwrap();
+    let reason = refusal_reason(companion.scan(&cluster, &mut phone).await);
+    let tickets = cluster.client(&[OPS]).pairings(&phone.account).await.unwrap().tickets;
+    assert!(tickets.iter().any(|it| it.explanation.contains(reason.name())), "{reason:?} {tickets:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn without_a_leader_the_local_replica_answers_but_never_denies_a_ticket() {
     let cluster = Cluster::start().await;
     let ticket = Companion::new(&cluster).await.qr.ticket().unwrap();
