@@ -55,6 +55,8 @@ const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
 /// A health check that takes this long shows a delay that users notice.
 const HEALTH_SLOW: Duration = Duration::from_secs(1);
+/// Time for a read while no node answers its health checks. The client must learn why before it gives up.
+const CUT_OFF_READ_TIMEOUT: Duration = Duration::from_secs(4);
 /// A node that is degraded for this long while another one serves counts as cut off from its peers. The checks of two
 /// nodes are not simultaneous, so they differ briefly during an election, and when a shard loses its quorum.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(2);
@@ -184,8 +186,10 @@ impl Cluster {
         let started = Instant::now();
         let mut last = None;
         let no_node = || Refused::retryable(GatewayRefusal::NoNode);
+        let is_cut_off = method.kind == Kind::Read && !nodes.iter().any(|node| node.can_answer());
+        let limit = if is_cut_off { self.call_timeout.min(CUT_OFF_READ_TIMEOUT) } else { self.call_timeout };
         for node in nodes {
-            let time_left = self.call_timeout.saturating_sub(started.elapsed());
+            let time_left = limit.saturating_sub(started.elapsed());
             if started.elapsed() > FAILOVER_TIMEOUT || time_left.is_zero() {
                 break;
             }

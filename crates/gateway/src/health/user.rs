@@ -6,7 +6,7 @@ use http::HeaderMap;
 use http::header::{ORIGIN, USER_AGENT};
 use kindred_admission::AddressPrefix;
 use kindred_health::sources;
-use kindred_health::steps::labels::{APP_VERSION, APPROVER_PREFIX, GATEWAY, PLATFORM};
+use kindred_health::steps::labels::{APP_VERSION, APPROVER_PREFIX, GATEWAY, PLATFORM, is_phone};
 use kindred_health::steps::{Attempt, Labels, Step};
 use kindred_wire::app::{APP_METADATA, App};
 use kindred_wire::labels::{ClientLabels, LABELS_METADATA, PROBE_PLATFORM};
@@ -57,13 +57,16 @@ pub(crate) fn client_labels(headers: &HeaderMap) -> ClientLabels {
 }
 
 /// The step that fails if a request is refused. A prefix and the allow list are ignored, because they may be the fault.
-pub(crate) fn step_of(path: &str) -> Option<Step> {
+pub(crate) fn step_of(path: &str, headers: &HeaderMap) -> Option<Step> {
     let method = methods::find(&path[path.rfind("/kindred.")?..], &[])?;
     Some(match method.name().split_once('/')? {
         ("Status" | "Keys", _) => return None,
         ("AccountRecovery", _) | (_, "Register" | "Join") => Step::SignIn,
         (_, "ScanTicket") => Step::Scan,
         (_, "ApproveTicket" | "DenyTicket") => Step::Approve,
+        ("Nonces", _) | (_, "GetCluster") if client_app(headers).is_some_and(|app| is_phone(&app.platform)) => {
+            Step::SignIn
+        }
         ("Pairing" | "Nonces", _) | (_, "GetCluster") => Step::Open,
         ("Handoff", _) => Step::History,
         _ => Step::Connect,
@@ -75,8 +78,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refused_join_is_a_loss_at_signing_in() {
-        assert_eq!(step_of("/kindred.account.v1.Logins/Join"), Some(Step::SignIn));
+    fn a_join_and_the_first_call_of_a_phone_are_part_of_signing_in() {
+        let step = |path, app| {
+            let name = http::HeaderName::from_static(APP_METADATA);
+            step_of(path, &HeaderMap::from_iter([(name, http::HeaderValue::from_static(app))])).unwrap()
+        };
+        assert_eq!(step("/kindred.account.v1.Logins/Join", "web/1"), Step::SignIn);
+        let first = ["android/1", "web/1"].map(|app| step("/kindred.account.v1.Account/GetCluster", app));
+        assert_eq!(first, [Step::SignIn, Step::Open]);
     }
 
     #[test]

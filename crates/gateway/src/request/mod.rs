@@ -144,7 +144,7 @@ impl Context {
     fn reject(&self, request: &Parts, why: Rejection) -> Response {
         if let Some(refused) = why.refused() {
             let user = User { headers: &request.headers, address: self.client, account: None };
-            self.state.counts.refusal(user, step_of(request.uri.path()), &refused);
+            self.state.counts.refusal(user, step_of(request.uri.path(), user.headers), &refused);
         }
         why.into_response(self.protocol, request.version)
     }

@@ -144,7 +144,7 @@ impl Call {
         if let Some(refused) = result.as_ref().err().and_then(Refused::of) {
             self.count(refused);
         } else if result.is_ok() && self.method.kind == Kind::Write {
-            self.state.counts.duration(self.user(), step_of(self.method.path), started.elapsed());
+            self.state.counts.duration(self.user(), step_of(self.method.path, &self.headers), started.elapsed());
         }
         Ok(result.map_err(redact::error)?.map(|replies| replies.map_err(redact::error).boxed()))
     }
@@ -154,7 +154,7 @@ impl Call {
     }
 
     fn count(&self, refused: &Refused) {
-        self.state.counts.refusal(self.user(), step_of(self.method.path), refused);
+        self.state.counts.refusal(self.user(), step_of(self.method.path, &self.headers), refused);
     }
 
     async fn forward(&self, message: Bytes) -> CallResult {

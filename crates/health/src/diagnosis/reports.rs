@@ -39,10 +39,10 @@ impl Report {
 
     /// The step at which the report is counted. Signing in has no stage, and a phone learns its home region from it.
     pub fn counted_step(&self) -> Step {
-        match (self.stage, labels::common_platform(self.platform.trim())) {
-            (Stage::Unknown, _) if !self.home_region.is_empty() => Step::Connect,
-            (Stage::Unknown, "ios" | "android") => Step::SignIn,
-            (stage, _) => Step::of_stage(stage),
+        match self.stage {
+            Stage::Unknown if !self.home_region.is_empty() => Step::Connect,
+            Stage::Unknown if labels::is_phone(&self.platform) => Step::SignIn,
+            stage => Step::of_stage(stage),
         }
     }
 

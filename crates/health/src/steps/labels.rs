@@ -74,6 +74,11 @@ pub fn common_platform(platform: &str) -> &'static str {
     COMMON_PLATFORMS.into_iter().find(|common| common.eq_ignore_ascii_case(platform)).unwrap_or(OTHER)
 }
 
+/// A phone begins by signing in, and any other device by asking for a code.
+pub fn is_phone(platform: &str) -> bool {
+    matches!(common_platform(platform.trim()), "ios" | "android")
+}
+
 /// Whether a dimension is dropped when there are too many groups. The groups that keep it are then a sample.
 pub fn is_detail(dimension: &str) -> bool {
     let is_of_app = dimension.ends_with(PLATFORM) || dimension.ends_with(APP_VERSION);
