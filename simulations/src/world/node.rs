@@ -133,13 +133,20 @@ pub(super) struct SimNode {
     starts: AtomicU64,
     sync_ms_max: Arc<AtomicU64>,
     rng: Arc<Mutex<StdRng>>,
-    replicas: Mutex<Weak<Replicas>>,
+    process: Mutex<Process>,
     /// That of the last process. It stands for the files beside the store.
     health: Mutex<Option<Arc<HealthHistory>>>,
-    runtime: Mutex<Option<Handle>>,
-    transfers: Mutex<Option<UnboundedSender<String>>>,
+
     /// The terms that a fault has ended with a transfer. Unlike a handover, it gives the leader no time to prepare.
     pub(super) forced_transfers: Mutex<BTreeSet<(ShardId, u64)>>,
+}
+
+/// The handles of the running process.
+#[derive(Default)]
+struct Process {
+    replicas: Weak<Replicas>,
+    runtime: Option<Handle>,
+    transfers: Option<UnboundedSender<String>>,
 }
 
 impl SimNode {
@@ -168,10 +175,9 @@ impl SimNode {
             starts: AtomicU64::new(0),
             sync_ms_max: Arc::default(),
             rng: Arc::new(Mutex::new(rng)),
-            replicas: Mutex::default(),
+            process: Mutex::default(),
             health: Mutex::default(),
-            runtime: Mutex::default(),
-            transfers: Mutex::default(),
+
             forced_transfers: Mutex::default(),
         })
     }
@@ -208,20 +214,20 @@ impl SimNode {
     }
 
     pub(super) fn replicas(&self) -> Option<Arc<Replicas>> {
-        self.replicas.lock().upgrade()
+        self.process.lock().replicas.upgrade()
     }
 
     /// Judged by the process's own tokio clock. Between steps, tokio reads the system clock, which a test does not
     /// simulate: on a busy machine it gets ahead, and every leader seems to have lost its quorum.
     pub(super) fn is_ready(&self) -> bool {
-        let runtime = self.runtime.lock().clone();
+        let runtime = self.process.lock().runtime.clone();
         let _entered = runtime.as_ref().map(Handle::enter);
         self.replicas().is_some_and(|replicas| replicas.is_ready())
     }
 
     /// Transfers leadership of every shard that the node leads to the named node.
     pub(super) fn transfer_leadership(&self, to: String) {
-        if let Some(transfers) = &*self.transfers.lock() {
+        if let Some(transfers) = &self.process.lock().transfers {
             let _ = transfers.send(to);
         }
     }
@@ -229,9 +235,7 @@ impl SimNode {
     /// Clears the state of a dead process. Call it before starting the next one.
     pub(super) fn clear_process(&self) {
         self.up.store(false, Ordering::Relaxed);
-        *self.replicas.lock() = Weak::new();
-        *self.runtime.lock() = None;
-        *self.transfers.lock() = None;
+        *self.process.lock() = Process::default();
         let _ = self.kill_switch.take_death();
     }
 
@@ -242,8 +246,8 @@ impl SimNode {
             return std::future::pending().await;
         }
         let (sender, mut transfers) = unbounded_channel();
-        *self.transfers.lock() = Some(sender);
-        *self.runtime.lock() = Some(Handle::current());
+        *self.process.lock() =
+            Process { replicas: Weak::new(), runtime: Some(Handle::current()), transfers: Some(sender) };
         let options = self.options(&setup);
         let critical = options.critical.clone();
         let node = match Node::start(options).await {
@@ -253,7 +257,7 @@ impl SimNode {
                 return std::future::pending().await;
             }
         };
-        *self.replicas.lock() = Arc::downgrade(node.replicas());
+        self.process.lock().replicas = Arc::downgrade(node.replicas());
         if let Some(earlier) = self.health.lock().replace(node.health_history().clone()) {
             node.health_history().restore(&earlier.changed_since(None).unwrap_or_default(), earlier.facts(), &[]);
         }

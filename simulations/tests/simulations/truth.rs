@@ -135,7 +135,7 @@ fn health_tells_the_truth(users_per_minute: u64, outages: u64) {
         let mut nodes = NODES;
         nodes.shuffle(&mut rng);
         let injections = &kinds(ms, nodes)[kind];
-        injections.iter().for_each(|injection| _ = world.inject(injection).unwrap());
+        injections.iter().for_each(|injection| world.inject(injection).unwrap());
         let start_ms = origin_ms + u64::try_from((world.elapsed() - origin).as_millis()).unwrap();
         println!("{start_ms}: {injections:?}");
         let outage = Outage { during: start_ms..start_ms + ms, breaks_linking: injections.len() > 1 };
