@@ -18,7 +18,7 @@ pub(super) enum Command {
     /// Enter incident mode: pause idle sweeps and rollouts, throttle new tickets, and ask for confirmation before
     /// signing out all others, or signing out or replacing a primary.
     ///
-    /// Without a quorum, it only shows users the message, until the open faults have ended. So does `update`.
+    /// Without a quorum, it only shows users the message, until the outage is resolved. So does `update`.
     Open {
         /// One line for users, of at most 256 bytes. It is shown in the public status and in refusals.
         #[arg(long, value_name = "TEXT")]
@@ -106,7 +106,7 @@ pub(super) async fn run(client: &Client, command: Command, output: Output) -> an
 async fn post_notice(client: &Client, message: &str, output: Output) -> anyhow::Result<()> {
     client.post_notice(message).await.rpc_context("post a notice")?;
     let text = "The cluster has no quorum, so no incident was opened or changed. Users see your message until the \
-                open faults have ended.";
+                outage is resolved.";
     output.print(&json!({ "incident": null, "notice": message }), text)
 }
 

@@ -17,6 +17,7 @@ use crate::period::{PeriodArgs, now_ms};
 
 /// An outage begins before someone opens its incident.
 const LEAD_MS: u64 = 1_800_000;
+const MINUTE_MS: u64 = 60_000;
 const TAIL_MS: u64 = 600_000;
 const PERIOD_DEFAULT_MS: u64 = 3_600_000;
 const KEPT_MS: u64 = 1_000 * HISTORY_KEPT_SECONDS as u64;
@@ -82,6 +83,25 @@ fn span(incident: &Incident) -> Range<u64> {
 fn span_between(incident: &Incident, all: &[Incident]) -> Range<u64> {
     let opened_ms = |it: &Incident| it.opened.as_ref().map_or(0, |event| event.wall_ms);
     let closed_ms = |it: &Incident| it.closed.as_ref().map_or(u64::MAX, |event| event.wall_ms);
-    let start = all.iter().map(closed_ms).filter(|ms| *ms <= opened_ms(incident)).fold(span(incident).start, u64::max);
-    start..all.iter().map(opened_ms).filter(|ms| *ms >= closed_ms(incident)).fold(span(incident).end, u64::min)
+    // The history widens a period to whole minutes.
+    let earlier = all.iter().map(closed_ms).filter(|ms| *ms <= opened_ms(incident));
+    let earlier = earlier.map(|ms| ms.next_multiple_of(MINUTE_MS).min(opened_ms(incident)));
+    let later = all.iter().map(opened_ms).filter(|ms| *ms >= closed_ms(incident));
+    let later = later.map(|ms| (ms - ms % MINUTE_MS).max(closed_ms(incident)));
+    earlier.fold(span(incident).start, u64::max)..later.fold(span(incident).end, u64::min)
+}
+
+#[cfg(test)]
+mod tests {
+    use kindred_wire::pb::admin::v1::LinkingEvent;
+
+    use super::*;
+
+    #[test]
+    fn a_report_has_no_minute_of_another_incident() {
+        let at = |seconds: u64| Some(LinkingEvent { wall_ms: 1_000 * seconds, ..Default::default() });
+        let all = [(10, 70), (200, 250), (370, 400)];
+        let all = all.map(|(from, to)| Incident { opened: at(from), closed: at(to), ..Default::default() });
+        assert_eq!(span_between(&all[1], &all), 120_000..360_000);
+    }
 }

@@ -62,11 +62,12 @@ impl Summary {
         let journeys = Journey::ALL.map(|journey| JourneyStatus { journey, state: judge(window, faults, journey) });
         let [linking, _, signing_in, connected] = journeys.map(|it| it.state);
         let worst = journeys.iter().map(|it| it.state).max().filter(|state| *state >= JourneyState::Recovering);
-        let told = faults.iter().filter(|fault| fault.journeys.iter().any(|it| affects(window, fault, *it)));
+        let state_of = |fault: &Fault| fault.journeys.iter().filter_map(|it| told_state(window, fault, *it)).min();
+        let told = faults.iter().filter(|fault| state_of(fault).is_some());
         let resolved_ms = told.clone().map(|fault| fault.ended_ms).max();
         let resolved_ms =
             resolved_ms.filter(|ms| worst.is_none() && window.taken_at_ms.abs_diff(*ms) < RESOLVED_SHOWN_MS);
-        let active: Vec<_> = told.filter(|fault| fault.state == FaultState::Active).collect();
+        let active: Vec<_> = told.filter(|fault| state_of(fault) == Some(FaultState::Active)).collect();
         let mut sentences = symptoms(&active, &journeys);
         let mut say = |sentence: &str| sentences.push(sentence.to_owned());
         if resolved_ms.is_some() {
@@ -98,25 +99,43 @@ pub fn has_succeeded_during(window: &Snapshot, fault: &Fault, journey: Journey) 
     last_ms > fault.started_ms.saturating_add(IN_FLIGHT_MS).max(fault.last_loss_ms.saturating_sub(SUCCESS_AGE_MS_MAX))
 }
 
-/// Whether users are told that the fault affects this journey.
-pub(crate) fn affects(window: &Snapshot, fault: &Fault, journey: Journey) -> bool {
+/// Whether a whole minute of the fault's last ones had no success.
+fn had_stopped(window: &Snapshot, fault: &Fault, journey: Journey) -> bool {
+    let since_ms = fault.started_ms.max(fault.last_loss_ms.saturating_sub(SUCCESS_AGE_MS_MAX + 30_000));
+    (60..window.window_seconds).step_by(60).any(|age_seconds| {
+        let start_ms =
+            (window.taken_at_ms - window.taken_at_ms % 60_000).saturating_sub(1_000 * u64::from(age_seconds));
+        let mut steps = window.step_series.iter().filter(|it| it.age_seconds == age_seconds).flat_map(|it| &it.steps);
+        let is_inside = since_ms <= start_ms && start_ms + 60_000 <= fault.last_loss_ms;
+        is_inside && !steps.any(|it| it.step == journey.goal() && it.succeeded > 0)
+    })
+}
+
+/// The state of the fault as users are told of it for this journey, if they are.
+pub(crate) fn told_state(window: &Snapshot, fault: &Fault, journey: Journey) -> Option<FaultState> {
+    fault.journeys.iter().find(|it| **it == journey)?;
     // A link takes the same way as every other journey.
-    let is_refuted = fault.kind().is_some_and(FactKind::yields_to_users)
-        && [journey, Journey::Linking]
-            .into_iter()
-            .any(|it| fault.journeys.contains(&it) && has_succeeded_during(window, fault, it));
-    fault.journeys.contains(&journey) && !is_refuted
+    let witness = [Journey::Linking, journey].into_iter().find(|it| {
+        fault.kind().is_some_and(FactKind::yields_to_users)
+            && fault.journeys.contains(it)
+            && has_succeeded_during(window, fault, *it)
+    });
+    match witness {
+        None => Some(fault.state),
+        // Users notice the end before the probe does.
+        Some(it) => had_stopped(window, fault, it).then_some(fault.state.max(FaultState::Recovering)),
+    }
 }
 
 fn judge(window: &Snapshot, faults: &[Fault], journey: Journey) -> JourneyState {
-    let states = faults.iter().filter(|fault| fault.is_open() && affects(window, fault, journey)).map(|fault| {
+    let states = faults.iter().filter(|fault| fault.is_open()).filter_map(|fault| {
         let is_total = |it: &Anomaly| it.severity == Severity::Outage && Journey::of(it.step) == journey;
-        match fault.state {
+        Some(match told_state(window, fault, journey)? {
             FaultState::Recovering => JourneyState::Recovering,
             _ if fault.is_fact() && fault.severity == Severity::Outage => JourneyState::Outage,
             _ if fault.symptoms.iter().any(is_total) => JourneyState::Outage,
             _ => JourneyState::Degraded,
-        }
+        })
     });
     states.max().unwrap_or_else(|| {
         let is_recent = window.taken_at_ms.saturating_sub(window.last_success_ms(journey.goal())) < SUCCESS_AGE_MS_MAX;
@@ -124,7 +143,10 @@ fn judge(window: &Snapshot, faults: &[Fault], journey: Journey) -> JourneyState 
         let start_ms = window.taken_at_ms.saturating_sub(1_000 * u64::from(window.window_seconds));
         let had_fault = faults.iter().any(|it| it.last_seen_ms >= start_ms && it.journeys.contains(&journey));
         let is_usual = had_fault || Success::new(window).share(journey, &totals(&window.groups)) >= Some(0.5);
-        let works = is_recent && is_usual && window.succeeded(journey.goal()) >= SUCCESSES_MIN;
+        // Nobody counts the users of a gateway that is cut off.
+        let is_whole =
+            !faults.iter().any(|it| it.state == FaultState::Active && it.kind() == Some(FactKind::GatewayMissing));
+        let works = is_recent && is_usual && is_whole && window.succeeded(journey.goal()) >= SUCCESSES_MIN;
         if works { JourneyState::Operational } else { JourneyState::Unknown }
     })
 }

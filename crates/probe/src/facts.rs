@@ -7,6 +7,7 @@ use kindred_core::env::Env;
 use kindred_health::facts::{Fact, FactKind, Log};
 use kindred_health::steps::Journey;
 use kindred_wire::gateways::REPORT_INTERVAL_MS;
+use kindred_wire::reason::Reason;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -17,7 +18,8 @@ const INTERVAL: Duration = Duration::from_millis(REPORT_INTERVAL_MS / 2);
 /// `lasted` is the time since the first of the failed rounds began.
 pub(super) fn fact(origin: &str, Failure { step, problem }: &Failure, lasted: Duration) -> Fact {
     let journeys: &[Journey] = match step {
-        // This is also where an unreachable URL fails.
+        Step::SignIn if Reason::from_name(&problem.reason).is_some() => &[Journey::SigningIn],
+        // This is where an unreachable URL fails.
         Step::SignIn => &Journey::ALL,
         Step::Link => &[Journey::Linking],
         Step::History => &[Journey::LoadingHistory],
@@ -46,5 +48,18 @@ pub(super) async fn report(nodes: Client, env: Env, present: watch::Receiver<Opt
             }
         }
         sleep(INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::problem::Problem;
+
+    #[test]
+    fn a_refused_login_breaks_only_signing_in() {
+        let failures = ["PROOF_INVALID", "UNREACHABLE"]
+            .map(|it| Failure { step: Step::SignIn, problem: Problem::new(it, "", "") });
+        assert_eq!(failures.map(|it| fact("", &it, Duration::ZERO).journeys.len()), [1, 4]);
     }
 }

@@ -9,7 +9,8 @@ import { isProxyFailure, NO_GATEWAY, NO_UPSTREAM } from './summary.js';
 import type { Diagnosis, SafeStep, Symptom } from './types.js';
 
 const CORS_CHECK_MS = 3_000;
-const PAGE_REFUSED = 'This device reaches the service’s address, but the service does not accept calls from this page.';
+const PAGE_REFUSED =
+  'This device reaches the service’s address, but the service is down or does not accept calls from this page.';
 
 const SILENCE: ErrorReason[] = ['UNREACHABLE', 'TIMED_OUT'];
 /** A code that was mistyped, or used too late or twice. */

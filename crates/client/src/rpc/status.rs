@@ -41,7 +41,7 @@ impl Client {
         self.call(pb::ListGatewaysRequest {}, async |c, r| GatewaysClient::new(c).list_gateways(r).await).await
     }
 
-    /// Shows users a message until the open faults have ended. It needs no quorum. Operators only.
+    /// Shows users a message until the outage is resolved. It needs no quorum. Operators only.
     pub async fn post_notice(&self, message: &str) -> Result<(), Error> {
         let message = pb::PostNoticeRequest { message: message.to_owned() };
         self.call(message, async |c, r| InspectionClient::new(c).post_notice(r).await).await.map(drop)

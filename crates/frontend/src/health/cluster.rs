@@ -12,7 +12,7 @@ use kindred_health::facts::Table;
 use kindred_health::faults::{self, Fault, FaultState};
 use kindred_health::guardrail::{ArmCounts, TrialCounts};
 use kindred_health::history;
-use kindred_health::limits::{RECENT_WINDOWS, WINDOW_SECONDS_MAX};
+use kindred_health::limits::{FACT_HOLD_MS, RECENT_WINDOWS, WINDOW_SECONDS_MAX};
 use kindred_health::merge::{merge, merge_baselines};
 use kindred_health::recorder::Windows;
 use kindred_health::snapshot::{Anomaly, Baseline, IncidentNotice, Marker, Snapshot};
@@ -94,7 +94,7 @@ impl ClusterHealth {
         Snapshot { taken_at_ms, window_seconds, nodes_reporting, nodes_missing, ..counts }
     }
 
-    /// The open incidents, and the latest notice while a fault from before it is open.
+    /// The open incidents, and the latest notice while a fact from before it is open.
     fn incidents(&self, facts: &Table, faults: &[Fault]) -> Vec<IncidentNotice> {
         let registry = self.router.shards().registry();
         let incidents = registry.linking.open_incidents().map(|incident| IncidentNotice {
@@ -102,8 +102,9 @@ impl ClusterHealth {
             region: incident.region.map(|region| self.router.region_name(region)).unwrap_or_default(),
             message: incident.message.clone(),
         });
-        let is_current =
-            |ms: u64| faults.iter().any(|it| it.is_open() && !it.journeys.is_empty() && it.started_ms <= ms);
+        let open = || faults.iter().filter(|it| it.is_open() && it.is_fact() && !it.journeys.is_empty());
+        // An operator can see that a leader is gone before the fact begins.
+        let is_current = |ms: u64| open().any(|it| it.started_ms <= ms.saturating_add(FACT_HOLD_MS));
         let notice = facts.notices().pop().filter(|notice| is_current(notice.wall_ms));
         incidents.chain(notice.map(|it| IncidentNotice { id: 0, region: String::new(), message: it.message })).collect()
     }

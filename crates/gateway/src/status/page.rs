@@ -68,6 +68,7 @@ impl Cache {
             (_, Condition::Operational) if states == [JourneyState::Operational; 4] => ("Everything is working", ""),
             (_, Condition::Unspecified | Condition::Operational) => ("No known problems", ""),
             _ if states.iter().max() == Some(&JourneyState::Recovering) => ("The service is recovering", ""),
+            _ if states.iter().all(|state| *state < JourneyState::Recovering) => ("There is an incident", ADVICE),
             (_, Condition::Degraded) => ("Some users have problems", ADVICE),
             (_, Condition::Outage) => ("There is an outage", ADVICE),
         };

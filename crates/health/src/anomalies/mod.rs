@@ -9,11 +9,12 @@ mod unscanned;
 mod wording;
 
 use crate::analysis::{ALL, Analysis};
+use crate::diagnosis::is_server_error;
 use crate::faults::{Difference, Severity};
 use crate::limits::SHORT_INTERVAL_SECONDS;
 use crate::snapshot::Anomaly;
 use crate::steps::labels::APPROVER_PREFIX;
-use crate::steps::{Labels, Loss, LossReason, Step};
+use crate::steps::{GatewayRefusal, Labels, Loss, LossReason, Step};
 
 /// The log-likelihood that a group's fault must add. Hundreds of groups are tested every minute.
 pub(crate) const GAIN_MIN: f64 = 14.0;
@@ -121,6 +122,11 @@ impl Anomaly {
 
     pub(crate) fn is_named(&self) -> bool {
         self.dimension != ALL
+    }
+
+    /// Whether a server has turned these users away, whatever else they have in common.
+    pub(crate) fn is_refused_by_servers(&self) -> bool {
+        GatewayRefusal::from_name(&self.reason).is_some() || is_server_error(&self.reason)
     }
 
     /// Whether this one names the group of what `other` sees only in the whole service.

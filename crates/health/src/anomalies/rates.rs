@@ -41,11 +41,16 @@ pub(super) fn find(window: &Analysis, shorter: &[&Analysis]) -> Vec<Finding> {
 
 fn of_model(window: &Analysis, model: &Model, shorter: &[&Analysis]) -> Vec<Finding> {
     let all = Group::default();
-    let is_current =
-        |model: &Model, group: &Group| is_unusual(model, group) && !window.has_ended(model, group, shorter);
+    let is_current = |model: &Model, group: &Group, service_gain_min| {
+        is_unusual(model, group, if *group == all { service_gain_min } else { GAIN_MIN })
+            && !window.has_ended(model, group, shorter)
+    };
     let suspects = || model.regression.faults().map(|fault| fault.group);
-    let groups: Vec<_> = suspects().chain([all]).filter(|group| is_current(model, group)).collect();
-    if !groups.is_empty() {
+    let groups: Vec<_> = suspects().chain([all]).filter(|group| is_current(model, group, SERVICE_GAIN_MIN)).collect();
+    // If the users outside these groups fail for the same reason, it is one fault, of the whole service.
+    let reason = |group| model.sample.top_reason(|key| is_inside(model, group, key));
+    let is_shared = groups.len() > 1 && groups.contains(&all) && groups.iter().all(|it| reason(it) == reason(&all));
+    if !groups.is_empty() && !is_shared {
         return groups.iter().filter_map(|group| describe(window, model, group)).collect();
     }
     // A fault that is too weak by itself, or that hides behind one address, may still show in the whole service.
@@ -57,11 +62,14 @@ fn of_model(window: &Analysis, model: &Model, shorter: &[&Analysis]) -> Vec<Find
     let mut weights = window.weights_of(measure);
     weights.set_aside.take_if(|_| is_dominated);
     let pooled = window.fit(measure, Sample::new(window.rows(measure.step), measure, &weights), false);
-    if !is_current(&pooled, &all) {
+    let most = NAMED_SHARE_MIN * pooled.sample.tally(|_| true).failures;
+    let named = suspects().find(|group| model.sample.tally(|key| group.contains(key)).failures >= most);
+    // Without a past, the expected rate is the highest that is normal, and a group that stands out is further evidence.
+    let gain_min = if named.is_some() && !pooled.knows_usual { SERVICE_PENALTY } else { SERVICE_GAIN_MIN };
+    if !is_current(&pooled, &all, gain_min) {
         return Vec::new();
     }
-    let most = NAMED_SHARE_MIN * pooled.sample.tally(|_| true).failures;
-    Vec::from_iter(match suspects().find(|group| model.sample.tally(|key| group.contains(key)).failures >= most) {
+    Vec::from_iter(match named {
         Some(group) => describe(window, model, &group),
         None => describe(window, &pooled, &all),
     })
@@ -75,7 +83,7 @@ fn is_inside(model: &Model, group: &Group, key: &Group) -> bool {
     }
 }
 
-fn is_unusual(model: &Model, group: &Group) -> bool {
+fn is_unusual(model: &Model, group: &Group, gain_min: f64) -> bool {
     let is_service = *group == Group::default();
     let is_inside = |key: &Group| is_inside(model, group, key);
     let excess = model.excess(group, is_inside);
@@ -87,7 +95,7 @@ fn is_unusual(model: &Model, group: &Group) -> bool {
         (false, true) => UNFAMILIAR_EXCESS_MIN.min(model.normal_rate_max),
         (false, false) => UNFAMILIAR_EXCESS_MIN,
     };
-    let gain_min = if is_service { SERVICE_GAIN_MIN } else { GAIN_MIN };
+
     model.sample.tally(is_inside).failures.round() >= COUNT_MIN
         && excess.rate >= excess_min
         && model.regression.gain(group) >= gain_min

@@ -35,10 +35,10 @@ pub(crate) fn find(window: &Analysis, shorter: &[&Analysis]) -> Vec<Finding> {
     reasons.into_iter().filter_map(|reason| wave(window, shorter, reason)).collect()
 }
 
-/// The links and the connections, which follow the number of sessions that are in use, and so the daily cycle.
+/// The links and the connected sessions, which follow the daily cycle. A session both renews a token and opens a watch.
 fn activity(groups: &[UserGroup]) -> [f64; 2] {
-    [Step::Link, Step::Connect]
-        .map(|step| sum(groups.iter().filter_map(|it| it.step(step)).map(|it| it.succeeded)) as f64)
+    let succeeded = |step| sum(groups.iter().filter_map(|it| it.step(step)).map(|it| it.succeeded)) as f64;
+    [succeeded(Step::Link), succeeded(Step::Connect) / 2.0]
 }
 
 fn sign_outs<'a>(groups: &'a [UserGroup], reason: &'a str) -> impl Iterator<Item = (&'a Labels, &'a Loss)> + Clone {

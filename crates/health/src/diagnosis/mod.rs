@@ -174,8 +174,10 @@ fn known_fault<'a>(faults: &'a [Fault], steps: &[Step], report: &Report, labels:
                 || !crate::steps::labels::is_detail(dimension)
         }
     };
-    let applies =
-        |it: &&Anomaly| it.severity > Severity::Notice && steps.contains(&it.step) && it.labels.iter().all(may_have);
+    // A phone that names no stage is signing in or connecting.
+    let is_pairing = report.stage != Stage::Unknown || report.counted_step() == Step::Link;
+    let has_step = |step: Step| steps.contains(&step) && (is_pairing || step.stage().is_none());
+    let applies = |it: &&Anomaly| it.severity > Severity::Notice && has_step(it.step) && it.labels.iter().all(may_have);
     let current =
         open_worst_first(faults).into_iter().filter(|it| it.state == FaultState::Active || it.step() == Step::History);
     current.into_iter().find_map(|fault| fault.symptoms.iter().find(applies))
@@ -263,7 +265,7 @@ fn known_fact(window: &Snapshot, faults: &[Fault], steps: &[Step], report: &Repo
     let is_unanswered = matches!(ErrorKind::of(&report.error, &report.scope), ErrorKind::Server | ErrorKind::Network);
     let mut facts = open_worst_first(faults).into_iter().filter(|fault| fault.is_fact());
     facts.find_map(|fault| {
-        journeys.iter().find(|step| crate::summary::affects(window, fault, Journey::of(**step)))?;
+        journeys.iter().find_map(|step| crate::summary::told_state(window, fault, Journey::of(*step)))?;
         let own = fault.regions.iter().find(|region| is_clients(region, report));
         let region = match own {
             _ if fault.regions.is_empty() || fault.severity == Severity::Outage => "",

@@ -84,7 +84,7 @@ kinds! {
         "The public certificate of the gateway {} has expired",
         "Renew it. The gateway reloads the files by itself.";
     GatewayCutOff "gateway_cut_off", Any, Warning, ALL,
-        "The gateway {} gets no answer from any node",
+        "The gateway {} gets no answer from any node in time",
         "Check that the nodes run, and the network and the certificates between them and the gateway.";
     NoGateway "no_gateway", AnyUnlessUsersSucceed, Critical, ALL,
         "No public gateway is running or can reach the nodes",

@@ -2,7 +2,7 @@
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
-use kindred_wire::gateways::report_text;
+use kindred_wire::gateways::{REPORT_TEXT_BYTES_MAX, report_text};
 use kindred_wire::pb::status::v1::{FactEntry, FactLog, Notice};
 use prost::Message as _;
 
@@ -119,7 +119,11 @@ fn is_worse(fact: &Fact, entry: &FactEntry) -> bool {
 }
 
 fn describe(entry: &mut FactEntry, fact: &Fact) {
-    entry.detail = report_text(&fact.detail);
+    let detail = report_text(&fact.detail);
+    entry.detail = match detail.rsplit_once(' ') {
+        Some((start, _)) if fact.detail.len() > REPORT_TEXT_BYTES_MAX => report_text(&format!("{start}...")),
+        _ => detail,
+    };
     entry.journeys = fact.journeys.iter().map(|journey| journey.name().to_owned()).collect();
     entry.regions.clone_from(&fact.regions);
     entry.total_at = fact.total_at;

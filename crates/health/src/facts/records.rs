@@ -132,7 +132,7 @@ fn record(key: (FactKind, &str), span: &Range<u64>, claims: &Claims<'_>, now_ms:
         last_loss_ms: span.end.min(now_ms),
         ended_ms: if state == FaultState::Ended { span.end } else { 0 },
         cause: if detail.is_empty() { cause } else { format!("{cause}: {detail}") },
-        next_step: kind.next_step().to_owned(),
+        next_step: if state == FaultState::Active { kind.next_step().to_owned() } else { String::new() },
         fact: kind.name().to_owned(),
         subject: subject.to_owned(),
         journeys,

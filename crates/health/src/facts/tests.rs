@@ -109,7 +109,7 @@ fn the_time_in_which_no_node_ran_is_an_outage_and_a_rolling_restart_is_none() {
         cluster.run(20, &[side]);
     }
     cluster.check(0, &["node_down a 100..121", "node_down b 140..161"]);
-    assert!(cluster.faults(2)[0].cause.ends_with("it crashed, or its machine failed"));
+    assert!(cluster.faults(2)[0].cause.contains("without a clean stop"));
 
     let mut cluster = Cluster::new();
     cluster.run(60, &[]);

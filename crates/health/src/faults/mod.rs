@@ -100,9 +100,10 @@ impl Fault {
         FactKind::from_name(&self.fact)
     }
 
-    /// Orders records, worst first. A fact may explain an inferred fault of the same severity.
+    /// Orders records, worst first. A fact may explain an inferred fault of its severity, but a probe only shows it.
     pub fn rank(&self) -> impl Ord + use<> {
-        (Reverse(self.severity), !self.is_fact(), self.kind(), Reverse(self.users))
+        let is_probe = self.kind() == Some(FactKind::ProbeFailed);
+        (Reverse(self.severity), is_probe, !self.is_fact(), self.kind(), Reverse(self.users))
     }
 
     /// The step of its cause.

@@ -12,7 +12,7 @@ use crate::limits::{
 };
 use crate::outcome::sum;
 use crate::snapshot::Anomaly;
-use crate::steps::{Journey, Step, StepCount};
+use crate::steps::{Journey, Step, StepCount, labels};
 
 /// Time without a loss after which a fault is recovering, unless its losses were always rare.
 const RECOVERING_MS: u64 = 45_000;
@@ -76,7 +76,9 @@ fn is_echo(fault: &Fault, finding: &Finding, now_ms: u64) -> bool {
     let window_ms = 1_000 * u64::from(finding.window_seconds + finding.window_seconds / 10 + 10);
     let is_in_window = now_ms.saturating_sub(window_ms) < until_ms;
     if fault.is_fact() {
-        let is_of_servers = matches!(cause_of(&new.dimension).0, Cause::Server | Cause::Region);
+        let is_place = |dimension| matches!(cause_of(dimension).0, Cause::Server | Cause::Region);
+        let is_of_servers =
+            !new.is_named() || new.is_refused_by_servers() || new.labels.iter().any(|it| is_place(it.0));
         let is_proven = fault.kind().is_some_and(|kind| !kind.yields_to_users());
         let breaks = fault.journeys.contains(&Journey::of(new.step)) && new.step != Step::SignOut;
         let began_with_it = is_in_window && finding.losses.first_ms <= until_ms;
@@ -92,6 +94,10 @@ fn is_echo(fault: &Fault, finding: &Finding, now_ms: u64) -> bool {
 fn distance(fault: &Fault, finding: &Finding) -> Option<u8> {
     let new = &finding.anomaly;
     let cause = fault.symptoms.first()?;
+    // A server's refusal does not make users link again, however much they have in common.
+    if [[new, cause], [cause, new]].iter().any(|[a, b]| a.step == Step::StayLinked && b.is_refused_by_servers()) {
+        return None;
+    }
     let any = |matches: &dyn Fn(&Anomaly) -> bool| fault.symptoms.iter().any(matches);
     let is_active = fault.state == FaultState::Active;
     let criteria = [
@@ -125,7 +131,10 @@ fn add_finding(fault: &mut Fault, finding: &Finding, now_ms: u64) {
     fault.last_seen_ms = now_ms;
     fault.severity = fault.severity.max(anomaly.severity);
     fault.window_seconds = fault.window_seconds.min(*window_seconds);
-    count_users(fault, finding);
+    // Reports join any active fault, so their users may have another problem.
+    if anomaly.directness() > 0 || fault.symptoms.first().is_none_or(|cause| cause.directness() == 0) {
+        count_users(fault, finding);
+    }
     // What a window still has of a fault that is over may by chance be of one group.
     if fault.state != FaultState::Active {
         return;
@@ -154,7 +163,7 @@ fn count_users(fault: &mut Fault, finding: &Finding) {
         && losses.other_users > 0
         && losses.sources.0.values().all(|count| *count < losses.other_users)
     {
-        // After a restart there are only numbers, in which a user who retries counts once a minute.
+        // After a restart there are only numbers, which may have a user who is known already.
         fault.users.saturating_add(fault.user_hashes.count().saturating_sub(known))
     } else {
         fault.users.max(people).max(if anomaly.total == 0 || anomaly.severity == Severity::Notice {
@@ -187,8 +196,12 @@ fn add_symptom(symptoms: &mut Vec<Anomaly>, mut new: Anomaly) -> bool {
         // One refusal at several steps is told by the step with the most users.
         if cause.reason == new.reason && cause.step != new.step {
             // Phones and companions take different steps, so a platform stands out in one without being the cause.
-            let is_telling = new.is_named() && new.dimension != crate::steps::labels::PLATFORM;
-            return new.count / 2 > cause.count || (is_telling && !cause.is_named() && new.count >= cause.count / 2);
+            let [was_platform, is_platform] = [cause, &new].map(|it| it.dimension == labels::PLATFORM);
+            if was_platform != is_platform {
+                return was_platform && new.count >= cause.count / 4;
+            }
+            return new.count / 2 > cause.count
+                || (new.is_named() && !cause.is_named() && new.count >= cause.count / 2);
         }
         is_better || (cause.is_same(&new) && is_worse) || (is_stale && new.count / factor > cause.count)
     });

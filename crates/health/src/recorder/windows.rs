@@ -4,7 +4,9 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::limits::{LONG_INTERVAL_SECONDS, SHORT_INTERVAL_SECONDS, SHORT_WINDOW_SECONDS_MAX, WINDOW_SECONDS_MAX};
+use crate::limits::{
+    LONG_INTERVAL_SECONDS, SHORT_INTERVAL_SECONDS, SHORT_WINDOW_SECONDS_MAX, USER_HASHES_MAX, WINDOW_SECONDS_MAX,
+};
 use crate::merge;
 use crate::outcome::sum;
 use crate::snapshot::Snapshot;
@@ -105,10 +107,24 @@ impl Windows {
         Snapshot { taken_at_ms: now_ms, window_seconds, ..snapshot }
     }
 
-    /// The counts of the minute with this number since time 0.
+    /// The counts of the minute with this number since time 0. The history keeps no hashes, so a user who keeps failing
+    /// at a step is left only in the first loss.
     pub fn minute(&self, number: u64) -> Snapshot {
         let length_ms = 1_000 * u64::from(LONG_INTERVAL_SECONDS);
-        let counts = self.long.snapshot(number * length_ms, 0);
+        let mut counts = self.long.snapshot(number * length_ms, 0);
+        let before = number.checked_sub(1).and_then(|it| self.long.0.get(&it));
+        let before =
+            before.iter().flat_map(|it| it.groups.iter().chain(it.anonymous_groups.iter())).flat_map(|it| it.1);
+        let mut seen = BTreeSet::new();
+        for count in before {
+            seen.extend(count.losses.iter().flat_map(|it| &it.user_hashes.0).map(|user| (count.step, *user)));
+        }
+        for count in counts.groups.iter_mut().flat_map(|group| &mut group.steps) {
+            // A full sketch would lose its estimate.
+            for loss in count.losses.iter_mut().filter(|it| it.user_hashes.0.len() < USER_HASHES_MAX) {
+                loss.user_hashes.0.retain(|user| seen.insert((count.step, *user)));
+            }
+        }
         Snapshot { taken_at_ms: (number + 1) * length_ms, window_seconds: LONG_INTERVAL_SECONDS, ..counts }
     }
 }

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::counts::add_steps;
 use super::{Step, StepCount, UserGroup};
 use crate::merge::add;
+use crate::outcome::sum;
 use crate::snapshot::Snapshot;
 
 /// What a user came for.
@@ -115,7 +116,7 @@ pub fn totals<'a>(groups: impl IntoIterator<Item = &'a UserGroup>) -> Vec<StepCo
 /// Computes the success of journeys, for a snapshot or for any part of it.
 #[derive(Clone, Copy, Debug)]
 pub struct Success {
-    /// An app need not use handoffs. Only the period itself decides that, so its figures never change.
+    /// An app need not use handoffs for most links. Only the period itself decides that, so its figures never change.
     expects_history: bool,
     /// Users normally ask for their sign-outs, so only those during a wave are losses.
     has_wave: bool,
@@ -126,9 +127,10 @@ impl Success {
         let since_ms = snapshot.taken_at_ms.saturating_sub(1_000 * u64::from(snapshot.window_seconds));
         let faults = snapshot.faults.iter().filter(|fault| fault.last_loss_ms >= since_ms);
         let has_symptom = |step| faults.clone().flat_map(|fault| &fault.symptoms).any(|symptom| symptom.step == step);
-        let handoffs = [Step::HistoryStart, Step::History].map(|step| snapshot.succeeded(step));
+        let [begun, due] = [|it: &StepCount| it.succeeded, StepCount::attempts]
+            .map(|of| sum(snapshot.counts(Step::HistoryStart).map(of)));
         Self {
-            expects_history: handoffs != [0, 0] || has_symptom(Step::HistoryStart),
+            expects_history: begun > due / 2 || has_symptom(Step::HistoryStart),
             has_wave: has_symptom(Step::SignOut),
         }
     }

@@ -77,6 +77,30 @@ fn a_failed_probe_does_not_overrule_users_who_succeed() {
 }
 
 #[test]
+fn users_who_succeed_again_end_the_outage_of_a_probe() {
+    let mut site = site(0, 4);
+    site.present = vec![Fact::new(FactKind::ProbeFailed, "https://example.com", "")];
+    assert_eq!(states(&mut site, 150, |it| [it.opens, it.scans] = [0; 2]).last(), Some(&Degraded));
+    assert_eq!(states(&mut site, 20, |_| {}).last(), Some(&Recovering));
+    site.present.clear();
+    site.run(40, |_| {});
+    assert!(site.summary().message.contains("resolved"));
+}
+
+#[test]
+fn a_gateway_that_is_cut_off_leaves_nothing_working_and_its_late_counts_open_no_fault() {
+    let mut site = site(0, 100);
+    site.present = vec![Fact::new(FactKind::GatewayMissing, "gw-2", "")];
+    assert_eq!(states(&mut site, 60, |_| {}), [Unknown; 6]);
+    site.present = vec![Fact::new(FactKind::GatewayCutOff, "gw-2", "")];
+    site.run(60, |_| {});
+    site.present.clear();
+    site.run(10, |it| it.lose_if(it.version == "5.2", Step::Open, "GATEWAY_NO_NODE"));
+    site.run(300, |_| {});
+    assert_eq!(site.causes(), [""; 0]);
+}
+
+#[test]
 fn eight_hours_of_a_small_service_have_no_fault() {
     let habit = |it: &mut User| it.lose_if(it.luck < 0.05, Step::Scan, "TICKET_EXPIRED");
     let mut site = Site::with_habit(0, habit);

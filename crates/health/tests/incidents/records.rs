@@ -61,6 +61,8 @@ fn a_user_counts_once_across_steps_and_a_restart() {
         site.run(30, |_| {});
     }
     assert_eq!((site.faults[0].users, site.faults[0].tickets.len()), (40, 1));
+    let stored = totals(&site.history.by_node(0..site.now_ms + 60_000)[0].groups);
+    assert_eq!((stored[0].step, stored[0].lost()), (Step::Open, 40));
     site.restart();
     site.run(30, |_| {});
     assert_eq!((site.faults.len(), site.faults[0].users), (1, 40));
@@ -130,11 +132,48 @@ fn mass_locks_are_blamed_on_neither_the_only_region_nor_the_phones() {
 }
 
 #[test]
-fn the_first_handoff_of_an_app_changes_no_figure_of_linking() {
+fn the_first_handoff_of_an_app_turns_no_earlier_link_into_a_loss() {
     let mut site = Site::new(0);
     let before = headline(&site, Journey::Linking);
     for result in [lost("NOT_BEGUN"); 800].into_iter().chain([StepResult::Succeeded(None)]) {
         site.record(&[], Step::HistoryStart, result, &[]);
     }
-    assert_eq!(headline(&site, Journey::Linking), before);
+    assert_eq!([Journey::Linking, Journey::LoadingHistory].map(|it| headline(&site, it)), [before, 1.0]);
+}
+
+#[test]
+fn a_refusal_of_everyone_is_blamed_neither_on_the_browser_that_has_it_most_nor_on_repeated_links() {
+    let mut site = Site::new(0);
+    let relinks = |it: &mut User| it.lose_if(it.luck < 0.7, Step::StayLinked, "REPEATED_LINK");
+    site.run(60, relinks);
+    site.run(180, |it| {
+        relinks(it);
+        it.lose_if(it.address % 10 < if it.browser == "Safari" { 10 } else { 5 }, Step::Open, "GATEWAY_PROOF_URL");
+    });
+    assert!(
+        site.causes().iter().any(|it| it.starts_with("Getting a code fails for users across")),
+        "{:?}",
+        site.causes()
+    );
+}
+
+#[test]
+fn a_phone_that_cannot_sign_in_is_not_told_of_a_fault_in_approving() {
+    let mut site = Site::new(0);
+    site.run(180, |it| it.lose_if(it.phone == "8.1", Step::Answer, "NO_ANSWER"));
+    let report = Report { error: "TIMEOUT".into(), platform: "android".into(), ..Report::default() };
+    assert_ne!(site.diagnose(&report, "").cause, Cause::AppVersion);
+}
+
+#[test]
+fn a_small_release_is_named_in_a_cluster_without_a_past() {
+    let mut site = Site::new(0);
+    (site.users_per_minute, site.recorder, site.history) = Default::default();
+    for user in 0..48 {
+        let result = if user < 14 { lost("REPEATED_LINK") } else { StepResult::Succeeded(None) };
+        let version = if user < 28 { "2.4" } else { "2.3" };
+        site.record(&[("app_version", version)], Step::StayLinked, result, &[sources::account(2 * user)]);
+    }
+    site.run(10, |_| {});
+    assert_eq!(site.causes(), ["The same devices are linked again and again for companions with 2.4"]);
 }

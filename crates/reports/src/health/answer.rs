@@ -66,7 +66,11 @@ impl<'a> Answer<'a> {
             Scope::Present => {}
             Scope::History => faults.sort_by_key(|fault| fault.rank()),
             Scope::Incident(open) => {
-                faults.sort_by_key(|fault| (fault.journeys.is_empty(), distance(fault, open), fault.rank()))
+                // An outage comes before a notice, unless it was over when the notice of that time began.
+                let current = snapshot.faults.iter().filter(|it| distance(it, open).0 == 0);
+                let latest_ms = current.map(|it| it.started_ms).max().unwrap_or_default();
+                let is_earlier = |it: &Fault| !it.is_open() && it.last_seen_ms < latest_ms;
+                faults.sort_by_key(|it| (is_earlier(it), it.journeys.is_empty(), distance(it, open), it.rank()));
             }
         }
         let leads = |fault: &Fault| match &scope {
@@ -89,7 +93,7 @@ impl<'a> Answer<'a> {
             detail.push(format!("It {verb} {about}{}.", count(fault.users, "user")));
         }
         if fault.is_fact() && !fault.journeys.is_empty() {
-            let extent = if fault.severity == Severity::Outage { "most" } else { "some" };
+            let extent = if fault.severity == Severity::Outage { "most" } else { "at least some" };
             let verb = if fault.state == FaultState::Active { "breaks" } else { "broke" };
             detail.push(format!("It {verb} {} for {extent} users.", names(fault.journeys.iter().copied(), "and")));
         }
@@ -102,11 +106,7 @@ impl<'a> Answer<'a> {
             verdict: Verdict::of(fault),
             headline: format!("{}, {}.", fault.cause, span(fault, now_ms)),
             detail: detail.join(" "),
-            next_step: if fault.is_fact() && fault.state != FaultState::Active {
-                String::new()
-            } else {
-                fault.next_step.clone()
-            },
+            next_step: fault.next_step.clone(),
             fault: Some(fault),
             anomaly: fault.symptoms.first(),
             other_faults: Vec::new(),

@@ -18,7 +18,7 @@ pub struct JourneyRow {
     pub usual: Option<f64>,
     /// The attempts that completed it. One device can connect many times.
     pub succeeded: u64,
-    /// Distinct users. In history, a user who keeps failing counts once in each minute.
+    /// Distinct users. In history, a user counts once at each step, and again after a pause of a minute.
     pub lost: u64,
 }
 

@@ -45,7 +45,12 @@ fn the_headline_claims_only_what_the_snapshot_shows() {
         })
     };
     let two = json!({"faults": [during("First", "warning", 60_000), during("Second", "outage", 450_000)]});
+    let mut node_down = during("A node is down", "notice", 200_000);
+    node_down["journeys"] = json!([]);
+    let mut over = during("First", "outage", 60_000);
+    over["state"] = json!("ended");
     for (fields, scope, expected) in [
+        (json!({"faults": [over, node_down]}), Scope::Incident(250_000..280_000), "A node is down"),
         (json!({"groups": links(9, 0)}), Scope::Present, "There are too few users"),
         (
             json!({"groups": links(50, 1)}),

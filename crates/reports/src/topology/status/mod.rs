@@ -357,13 +357,15 @@ mod tests {
 
     #[test]
     fn faults_lead_with_their_whole_next_step_and_hide_no_problem() {
-        let mut fault = Fault::default();
-        fault.severity = kindred_health::faults::Severity::Warning;
-        fault.cause = "Scanning fails".into();
-        fault.next_step = format!("{}Then roll back.", "Look closely. ".repeat(18));
+        let fault = Fault {
+            severity: kindred_health::faults::Severity::Warning,
+            cause: "Scanning fails".into(),
+            next_step: format!("{}Then roll back.", "Look closely. ".repeat(18)),
+            ..Fault::default()
+        };
         let snapshot = Snapshot { faults: vec![fault; 9], ..Snapshot::default() };
         let text = Report::new(&Default::default(), None, None).with_health(Ok(snapshot)).to_string();
-        assert!(text.starts_with("The cluster is unhealthy, and users are affected.\n\nnotice     Scanning"), "{text}");
+        assert!(text.starts_with("The cluster is unhealthy, and users are affected.\n\nfault      Scanning"), "{text}");
         assert!(text.contains("Then roll back.") && text.contains("reports no members"), "{text}");
     }
 

@@ -54,13 +54,17 @@ impl Report {
             text.push('\n');
         }
         let mut written = 0;
-        for (index, Finding { level, message, next_step, .. }) in findings.iter().enumerate() {
+        for (index, Finding { kind, level, message, next_step, .. }) in findings.iter().enumerate() {
             let lines = [wrap(&escaped(message), 2), wrap(&escaped(next_step), 3)].concat();
             written += lines.len();
             if written > FINDINGS_LINES_MAX {
                 return writeln!(text, "and {} more; --output json lists all", findings.len() - index);
             }
-            let mut label = if *level == Level::Healthy { "notice".to_owned() } else { level.to_string() };
+            let mut label = match level {
+                _ if *kind == USERS_AFFECTED => "fault".to_owned(),
+                Level::Healthy => "notice".to_owned(),
+                _ => level.to_string(),
+            };
             for line in lines {
                 writeln!(text, "{:LABEL_COLUMNS$}{line}", std::mem::take(&mut label))?;
             }

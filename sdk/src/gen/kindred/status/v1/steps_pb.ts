@@ -126,7 +126,7 @@ export type Loss = Message<"kindred.status.v1.Loss"> & {
   count: bigint;
 
   /**
-   * The lowest 128 hashes of the users, from which their number is estimated.
+   * The lowest 512 hashes of the users, from which their number is estimated.
    *
    * @generated from field: repeated fixed32 user_hashes = 3;
    */
