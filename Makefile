@@ -63,6 +63,8 @@ MIXED_FLEET := --systems kindred --rounds 1 --only renewal,unlink,restart,gatewa
 SLOW_SUITES := $(shell awk '/^[a-z]/ { print $$1 }' tests/slow-suites.txt)
 # These do not depend on real time, so they run beside the others at a low priority.
 COMPUTING_SUITES := sim-smoke test-deploy test-site check-%
+# These mostly wait, so they run beside the others too.
+WAITING_SUITES := test-waits
 RELEASE_SUITES := upgrade-test kubernetes-test test-firefox package dist image-test machine-test sim-mutants
 SEED ?= 1
 FUZZ_ROUNDS ?= 50
@@ -142,8 +144,8 @@ test: build $(NPM_PACKAGES) ## run the lints, and the tests that need only Rust,
 		"nice test-pure" "nice test-docs check"
 
 test-slow: build oidc $(NPM_PACKAGES) ## run the slow suites and those with special toolchains (SLOW_SUITES=names); needs root
-	@scripts/run-suites "$(filter-out $(COMPUTING_SUITES),$(SLOW_SUITES))" \
-		"nice $(filter $(COMPUTING_SUITES),$(SLOW_SUITES))"
+	@scripts/run-suites "$(filter-out $(COMPUTING_SUITES) $(WAITING_SUITES),$(SLOW_SUITES))" \
+		"$(filter $(WAITING_SUITES),$(SLOW_SUITES))" "nice $(filter $(COMPUTING_SUITES),$(SLOW_SUITES))"
 
 test-release: build $(NPM_PACKAGES) ## run every suite that a release needs, except those that have passed; needs root
 	@scripts/run-suites --resume "test $(SLOW_SUITES) $(RELEASE_SUITES)"

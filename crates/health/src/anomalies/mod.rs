@@ -48,12 +48,15 @@ pub(crate) fn find(windows: &[&Analysis], is_explained: impl Fn(&Finding) -> boo
         }
         let shorter = &windows[..index];
         let mut findings = streaks::find(window, longest);
-        // Only the successes of others show that a group is to blame.
-        let is_of_all = |it: &Finding| {
+        // While nobody succeeds, a group is to blame only if it is new, and no other user has failed.
+        let is_of_all = |Finding { anomaly, losses, .. }: &Finding| {
+            let group = longest.names.key(&anomaly.labels);
+            let is_new = longest.rows(anomaly.step).all(|(key, count)| count.succeeded == 0 || !group.contains(&key));
             let is_alike = |streak: &Finding| {
-                (streak.anomaly.step, &streak.anomaly.reason) == (it.anomaly.step, &it.anomaly.reason)
+                (streak.anomaly.step, &streak.anomaly.reason) == (anomaly.step, &anomaly.reason)
+                    && (!is_new || streak.losses.users() > losses.users())
             };
-            findings.iter().any(is_alike) && longest.snapshot.last_success_ms(it.anomaly.step) < it.losses.first_ms
+            findings.iter().any(is_alike) && longest.snapshot.last_success_ms(anomaly.step) < losses.first_ms
         };
         let mut rates = rates::find(window, shorter);
         rates.retain(|it| !it.anomaly.is_named() || !is_of_all(it));

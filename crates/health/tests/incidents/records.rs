@@ -166,14 +166,19 @@ fn a_phone_that_cannot_sign_in_is_not_told_of_a_fault_in_approving() {
 }
 
 #[test]
-fn a_small_release_is_named_in_a_cluster_without_a_past() {
-    let mut site = Site::new(0);
-    (site.users_per_minute, site.recorder, site.history) = Default::default();
-    for user in 0..48 {
-        let result = if user < 14 { lost("REPEATED_LINK") } else { StepResult::Succeeded(None) };
-        let version = if user < 28 { "2.4" } else { "2.3" };
-        site.record(&[("app_version", version)], Step::StayLinked, result, &[sources::account(2 * user)]);
+fn a_small_release_is_named_without_a_past_or_a_later_success() {
+    for (step, reason, linked) in [(Step::StayLinked, "REPEATED_LINK", 14), (Step::History, "TOO_SLOW", 0)] {
+        let mut site = Site::new(0);
+        (site.users_per_minute, site.recorder, site.history) = Default::default();
+        for version in [vec!["2.3"; 22], vec!["2.4"; linked]].concat() {
+            site.record(&[("app_version", version)], step, StepResult::Succeeded(None), &[]);
+            site.record(&[], Step::Link, StepResult::Succeeded(None), &[]);
+        }
+        site.run(if linked == 0 { 30 } else { 0 }, |_| {});
+        for user in 0..14 {
+            site.record(&[("app_version", "2.4")], step, lost(reason), &[sources::account(2 * user)]);
+        }
+        site.run(10, |_| {});
+        assert!(matches!(site.causes()[..], [cause] if cause.ends_with("companions with 2.4")), "{:?}", site.causes());
     }
-    site.run(10, |_| {});
-    assert_eq!(site.causes(), ["The same devices are linked again and again for companions with 2.4"]);
 }
