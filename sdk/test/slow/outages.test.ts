@@ -90,7 +90,7 @@ test('history is stuck on one platform', SLOW, async () => {
 
 test.each([
   { chunks: 600, reason: 'TOO_SLOW' },
-  { chunks: 20, reason: 'SLOW' },
+  { chunks: 6, reason: 'SLOW' },
 ])('history crawls on one version, without a stall: $reason', SLOW, async ({ chunks, reason }) => {
   const site = await Deployment.start();
   const users = await times(36, async (index) => {
