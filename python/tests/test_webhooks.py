@@ -16,7 +16,13 @@ def secret(cluster):
     return cluster.description["webhook"]["secret"]
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
+def phone(cluster):
+    """A new one for each test, because a delivery can be verified for only five minutes."""
+    return cluster.register()
+
+
+@pytest.fixture
 def delivery(deliveries, phone):
     return wait_for(lambda: next((each for each in deliveries if phone.session.encode() in each[0]), None))
 
@@ -33,10 +39,13 @@ def signed(body, age=timedelta()):
 
 def test_the_official_library_verifies_every_delivery(deliveries, delivery, secret, phone):
     for body, headers in deliveries:
-        event = verify_webhook(body, headers, secret)
-        assert Webhook(secret).verify(body, headers)["id"] == headers["webhook-id"] == event.id
+        sent = datetime.fromtimestamp(int(headers["webhook-timestamp"]), UTC)
+        assert headers["webhook-signature"] == Webhook(secret).sign(headers["webhook-id"], sent, body.decode())
+        event = verify_webhook(*signed(body), OTHER_SECRET)
+        assert event.id == headers["webhook-id"]
         assert isinstance(event, events.AccountEvent)
     event = verify_webhook(*delivery, secret)
+    assert Webhook(secret).verify(*delivery)["id"] == event.id
     assert isinstance(event, events.AccountRegistered)
     assert (event.account, event.session.id, event.session.role) == (phone.account, phone.session, "primary")
 
