@@ -7,14 +7,13 @@ from manifests import CHART, EVERYTHING, CommandError, Object, named, pod_spec, 
 TARGET = {"enabled": True, "url": "https://link.invalid", "origin": "https://app.invalid"}
 
 
-def test_the_probe_is_opt_in_scraped_and_reports_to_the_nodes() -> None:
+def test_the_probe_is_opt_in_scraped_and_has_no_certificate() -> None:
     assert "kindred-probe" not in named(render(), "Deployment")
     objects = render(EVERYTHING)
     spec = pod_spec(objects, "kindred-probe")
-    assert {volume["name"] for volume in spec["volumes"]} >= {"probe", "ca-bundle", "tls"}
+    assert {volume["name"] for volume in spec["volumes"]} == {"probe", "ca-bundle"}
     [container] = spec["containers"]
     assert {"--url=https://link.invalid", "--oauth-param=scope=a b"} <= set(container["args"])
-    assert any(argument.startswith("--address=") for argument in container["args"])
     labels = named(objects, "Deployment")["kindred-probe"]["spec"]["template"]["metadata"]["labels"]
     assert named(objects, "PodMonitor")["kindred"]["spec"]["selector"]["matchLabels"].items() <= labels.items()
     [rule] = named(objects, "NetworkPolicy")["kindred-probe"]["spec"]["ingress"]

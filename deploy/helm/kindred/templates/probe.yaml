@@ -11,7 +11,6 @@
   "api-url" $probe.apiUrl
   "interval" $probe.interval
   "timeout" $probe.timeout
-  "address" (include "kindred.address" .)
 }}
 {{- if eq $login "oauth" }}
   {{- $_ := set $flags "oauth-token-url" (required "probe.login=oauth needs probe.oauth.tokenUrl" $probe.oauth.tokenUrl) }}
@@ -63,22 +62,18 @@ spec:
             {{- range $probe.extraArgs }}
             - {{ quote . }}
             {{- end }}
-          env:
-            {{- include "kindred.clientEnv" . | nindent 12 }}
-            {{- include "kindred.caEnv" . | indent 12 }}
+          env: {{- include "kindred.caEnv" . | default "[]" | nindent 12 }}
           ports:
             - name: operations
               containerPort: 7481
           {{- include "kindred.probes" . | nindent 10 }}
           volumeMounts:
-            {{- include "kindred.tlsMounts" . | nindent 12 }}
             - name: probe
               mountPath: /etc/kindred/probe
               readOnly: true
             {{- include "kindred.caMount" . | indent 12 }}
             {{- include "kindred.items" $probe.extraVolumeMounts | indent 12 }}
       volumes:
-        {{- include "kindred.tlsVolumes" (list . "gateway") | nindent 8 }}
         - name: probe
           secret:
             secretName: {{ $probe.existingSecret | quote }}
