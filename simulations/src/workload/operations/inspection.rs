@@ -137,8 +137,9 @@ impl Inspection<'_> {
         let when = if reply.is_stale { When::Before } else { When::During };
         let state = reply.state.clone();
         let is_match = Box::new(move |state: Option<&State>| {
-            let Some(State::Ticket(pairing)) = state else { return false };
-            pairing.ticket.as_ref().is_some_and(|ticket| {
+            let ticket = if let Some(State::Ticket(pairing)) = state { pairing.ticket.as_ref() } else { None };
+            // A refusal is remembered for longer than its ticket, which may also never have reached the log.
+            ticket.map_or(reply.state == "NO_TICKET", |ticket| {
                 let session = match &ticket.state {
                     TicketState::Linked { receipt, .. } => receipt.session.as_bytes(),
                     _ => &[][..],

@@ -10,8 +10,10 @@ use kindred_wire::reason::Reason;
 
 use crate::support::{TestAccount, client_as, start_with_stable_leaders, start_with_users, wait_for};
 
-/// More than the 512 groups that a node counts by name.
+/// More than the 512 groups that a node counts by name in one interval.
 const INVENTED: u64 = 600;
+/// So many rounds of them exceed the limit of a snapshot too.
+const ROUNDS_MAX: u64 = 4;
 
 fn sum(snapshot: &Snapshot, count: impl Fn(&Segment) -> u64) -> u64 {
     snapshot.segments.iter().map(count).sum()
@@ -127,23 +129,29 @@ async fn invented_versions_are_bounded_and_hide_no_real_one() {
     run_test(async {
         let (cluster, all, users) = start_with_users().await;
         let client = cluster.client(&[0]).unwrap();
-        for batch in 0..INVENTED / 10 {
-            let opens = (0..10).map(async |number| {
-                let app_version = format!("\u{1b}[31m{batch}.{number}");
-                let device = DeviceInfo { platform: format!("p{batch}"), app_version, display_name: Vec::new() };
-                let requester = Requester { device, location: String::new() };
-                client.open(&users.new_device(), &requester, users.request_id()).await.unwrap();
-            });
-            futures::future::join_all(opens).await;
+        let operator = client_as(&cluster, "operator");
+        let mut invented = 0;
+        // A round may be spread over several intervals.
+        while operator.health(0).await.unwrap().segments.iter().all(|segment| segment.app_version != "other") {
+            assert!(invented < ROUNDS_MAX * INVENTED);
+            for batch in invented / 10..(invented + INVENTED) / 10 {
+                let opens = (0..10).map(async |number| {
+                    let app_version = format!("\u{1b}[31m{batch}.{number}");
+                    let device = DeviceInfo { platform: format!("p{batch}"), app_version, display_name: Vec::new() };
+                    let requester = Requester { device, location: String::new() };
+                    client.open(&users.new_device(), &requester, users.request_id()).await.unwrap();
+                });
+                futures::future::join_all(opens).await;
+            }
+            invented += INVENTED;
         }
         let mut account = TestAccount::new(users.register(&all, "ann", REGIONS[0]).await.unwrap());
         for _ in 0..3 {
             account.link(&users, &cluster, &[0], &[1]).await;
         }
 
-        let operator = client_as(&cluster, "operator");
         let snapshot = wait_health(&operator, "the links", |found| sum(found, |segment| segment.linked) == 3).await;
-        assert_eq!(sum(&snapshot, |segment| segment.opened), INVENTED + 3);
+        assert_eq!(sum(&snapshot, |segment| segment.opened), invented + 3);
         let named = |app_version| snapshot.segments.iter().filter(move |segment| segment.app_version == app_version);
         assert!(named("other").map(|segment| segment.opened).sum::<u64>() > 0);
         assert_eq!(named("1.0").map(|segment| segment.linked).sum::<u64>(), 3);
