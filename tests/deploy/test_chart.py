@@ -91,7 +91,8 @@ def test_private_keys_reach_only_their_own_pods(variants: dict[str, list[Object]
         visible = b"".join(value for secret in mounted for value in secrets.get(secret, {}).values())
         roles = {"kindred": "node", "kindred-gateway": "gateway", "kindred-sidecar-example": "gateway"}
         found = [secret for secret, data in secrets.items() if "tls.key" in data and data["tls.key"] in visible]
-        assert found == ([] if name == "kindred-probe" else [f"kindred-{roles.get(name, 'operator')}-tls"]), name
+        role = "probe" if name == "kindred-probe" else roles.get(name, "operator")
+        assert found == [f"kindred-{role}-tls"], name
         assert ("kindred-keys" in mounted) == (name == "kindred")
 
 

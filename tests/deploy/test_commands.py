@@ -227,6 +227,16 @@ def test_the_gateway_accepts_the_settings_for_links_and_places(tmp_path: Path) -
         Machine(tmp_path, objects).run("kindred-gateway")
 
 
+def await_fault(machine: Machine, fact: str) -> None:
+    _, environment = machine.command("kindred-test", -1, "kindred-test")
+    for _ in range(120):
+        command = [program(), "ctl", "health", "--output=json"]
+        if fact in subprocess.run(command, env=environment, capture_output=True, text=True, check=False).stdout:
+            return
+        time.sleep(1)
+    pytest.fail(f"no fault {fact} was opened")
+
+
 def test_a_cluster_forms_serves_and_is_restored(tmp_path: Path) -> None:
     run(program(), "ctl", "backup", "key", "--out", tmp_path / "backup.key")
     key = secret("kindred-backup-key", {"key": tmp_path / "backup.key"})
@@ -251,6 +261,8 @@ def test_a_cluster_forms_serves_and_is_restored(tmp_path: Path) -> None:
                 first_round = next(iter(probe.stdout or []), "")
                 probe.terminate()
             assert "All steps passed" in first_round
+        with machine.start("kindred-probe"):
+            await_fault(machine, "probe_failed")
         machine.run(first_backup(objects), index=0, pod="kindred-backup")
         machine.run("kindred-backup", index=0)
         cluster = json.loads(machine.run("kindred-backup", "--output=json"))["cluster"]

@@ -7,17 +7,26 @@ from manifests import CHART, EVERYTHING, CommandError, Object, named, pod_spec, 
 TARGET = {"enabled": True, "url": "https://link.invalid", "origin": "https://app.invalid"}
 
 
-def test_the_probe_is_opt_in_scraped_and_has_no_certificate() -> None:
+def test_the_probe_is_opt_in_scraped_and_has_a_certificate_of_its_own() -> None:
     assert "kindred-probe" not in named(render(), "Deployment")
     objects = render(EVERYTHING)
     spec = pod_spec(objects, "kindred-probe")
-    assert {volume["name"] for volume in spec["volumes"]} == {"probe", "ca-bundle"}
+    assert {volume["name"] for volume in spec["volumes"]} == {"probe", "ca-bundle", "tls"}
+    assert spec["volumes"][0]["secret"]["secretName"] == "kindred-probe-tls"
     [container] = spec["containers"]
     assert {"--url=https://link.invalid", "--oauth-param=scope=a b"} <= set(container["args"])
+    assert any(argument.startswith("--address=") for argument in container["args"])
     labels = named(objects, "Deployment")["kindred-probe"]["spec"]["template"]["metadata"]["labels"]
     assert named(objects, "PodMonitor")["kindred"]["spec"]["selector"]["matchLabels"].items() <= labels.items()
     [rule] = named(objects, "NetworkPolicy")["kindred-probe"]["spec"]["ingress"]
     assert container["ports"] == [{"name": "operations", "containerPort": rule["ports"][0]["port"]}]
+
+
+def test_a_probe_without_a_secret_of_its_role_does_not_call_the_nodes() -> None:
+    secrets = {"node": "n", "gateway": "g", "operator": "o"}
+    spec = pod_spec(render({"probe": TARGET, "tls": {"source": "secrets", "secrets": secrets}}), "kindred-probe")
+    assert [volume["name"] for volume in spec["volumes"]] == ["probe"]
+    assert not any(argument.startswith("--address") for argument in spec["containers"][0]["args"])
 
 
 @pytest.mark.parametrize(

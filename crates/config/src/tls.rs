@@ -85,6 +85,9 @@ pub struct RolePatterns {
     /// and change accounts without a device's signature.
     #[serde(deserialize_with = "patterns")]
     operator: Vec<String>,
+    /// Up to 256 patterns for the certificates of probes, which may only report that their rounds fail.
+    #[serde(deserialize_with = "patterns")]
+    probe: Vec<String>,
 }
 
 /// Deserializes a list, also from a comma-separated string as environment variables supply it.
@@ -151,9 +154,11 @@ impl Tls {
             Some(OFF) => BuiltIn::Off,
             Some(name) => check_name("tls.trust_domain", name).map(|()| BuiltIn::TrustDomain(name.into()))?,
         };
-        let RolePatterns { node, gateway, operator } = self.roles.clone().unwrap_or_default();
+        let RolePatterns { node, gateway, operator, probe } = self.roles.clone().unwrap_or_default();
         let mut roles = Roles { patterns: Vec::new(), built_in };
-        for (role, texts) in [(Role::Node, node), (Role::Gateway, gateway), (Role::Operator, operator)] {
+        for (role, texts) in
+            [(Role::Node, node), (Role::Gateway, gateway), (Role::Operator, operator), (Role::Probe, probe)]
+        {
             let key = format!("tls.roles.{}", role.name());
             if texts.len() > PATTERNS_MAX {
                 bail!("{key} has {} patterns; the limit is {PATTERNS_MAX}", texts.len());

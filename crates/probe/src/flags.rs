@@ -69,7 +69,7 @@ pub struct Args {
     #[arg(long, hide = true)]
     pub(super) lifeline: bool,
     /// With --interval, tell these nodes when two rounds in a row fail, so that they open a fault. It needs a
-    /// gateway's certificate.
+    /// certificate with the role `probe` or `gateway`.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     #[arg(env = "KINDRED_PROBE_ADDRESS")]
     pub(super) address: Vec<String>,

@@ -83,11 +83,13 @@ pub enum Role {
     Gateway,
     /// A person or program that administers the service.
     Operator,
+    /// A probe, which may only report that its own rounds fail.
+    Probe,
 }
 
 impl Role {
     /// Every role.
-    pub const ALL: [Self; 3] = [Self::Node, Self::Gateway, Self::Operator];
+    pub const ALL: [Self; 4] = [Self::Node, Self::Gateway, Self::Operator, Self::Probe];
 
     /// The role's name in SPIFFE ids and configuration.
     pub fn name(self) -> &'static str {
@@ -95,6 +97,7 @@ impl Role {
             Self::Node => "node",
             Self::Gateway => "gateway",
             Self::Operator => "operator",
+            Self::Probe => "probe",
         }
     }
 

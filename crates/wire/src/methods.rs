@@ -151,6 +151,7 @@ pub const METHODS: &[Method] = {
     /// Gateways, on behalf of devices, and operators.
     const DEVICES: &[Role] = &[Role::Gateway, Role::Operator];
     const OPERATORS: &[Role] = &[Role::Operator];
+    const REPORTERS: &[Role] = &[Role::Gateway, Role::Operator, Role::Probe];
     const ALL: &[Role] = &Role::ALL;
     const PRIVATE: Option<PublicRule> = None;
     const LOGGED: bool = true;
@@ -258,7 +259,7 @@ pub const METHODS: &[Method] = {
         row("/kindred.session.v1.Session/WatchAccount", DEVICES, watch(Session(Query::WatchAccount)), Exempt, UNLOGGED),
         row("/kindred.session.v1.Session/WhySignedOut", DEVICES, read(Session(Query::WhySignedOut)), Exempt, UNLOGGED),
         row("/kindred.status.v1.Gateways/ListGateways", OPERATORS, PRIVATE, Exempt, UNLOGGED),
-        row("/kindred.status.v1.Gateways/ReportGateway", DEVICES, PRIVATE, Exempt, UNLOGGED),
+        row("/kindred.status.v1.Gateways/ReportGateway", REPORTERS, PRIVATE, Exempt, UNLOGGED),
         row("/kindred.status.v1.Inspection/FindPairings", OPERATORS, PRIVATE, Exempt, UNLOGGED),
         row("/kindred.status.v1.Inspection/GetHistory", OPERATORS, PRIVATE, Exempt, UNLOGGED),
         row("/kindred.status.v1.Inspection/GetPairings", OPERATORS, PRIVATE, Exempt, UNLOGGED),

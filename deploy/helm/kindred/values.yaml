@@ -107,9 +107,9 @@ tls:
   # -- Who issues the certificates for mutual TLS: `helm`, `certManager`, `csiDriverSpiffe` or `secrets`. See
   # docs/how-to/kubernetes.md#choose-who-issues-the-certificates.
   source: helm
-  # -- The `DOMAIN` in the certificates' names, which are `node.DOMAIN`, `gateway.DOMAIN` and `operator.DOMAIN`. Empty
-  # means `NAME.NAMESPACE.svc`. With `regions`, the first entry's `prefix` or else `kindred` stands for `NAME`. All
-  # regions need the same value.
+  # -- The `DOMAIN` in the certificates' names, which are `node.DOMAIN`, `gateway.DOMAIN`, `operator.DOMAIN` and
+  # `probe.DOMAIN`. Empty means `NAME.NAMESPACE.svc`. With `regions`, the first entry's `prefix` or else `kindred`
+  # stands for `NAME`. All regions need the same value.
   identityDomain: ""
   roles:
     # -- DNS names or SPIFFE IDs of the certificates that count as nodes. A list that is not empty replaces the chart's
@@ -119,6 +119,8 @@ tls:
     gateway: []
     # -- Like `tls.roles.node`, for the certificates of operators and of the chart's Jobs.
     operator: []
+    # -- Like `tls.roles.node`, for the certificates of probes.
+    probe: []
   # -- A ConfigMap whose entry `ca.crt` has the trusted CAs, such as a bundle from trust-manager. If this is empty, pods
   # trust the `ca.crt` that comes with their certificate.
   trustConfigMap: ""
@@ -154,6 +156,8 @@ tls:
     gateway: ""
     # -- Like `tls.secrets.node`, for the client pod and the Jobs.
     operator: ""
+    # -- Like `tls.secrets.node`, for the probe. Without it, a failing probe raises its alert but opens no fault.
+    probe: ""
     # -- Gives each node its own certificate. The nodes' Secret then has `ca.pem`, and `POD.pem` and `POD.key` for each
     # pod. A pod mounts only its own files, and needs a restart after a renewal.
     perPod: false

@@ -7,6 +7,8 @@ use kindred_wire::tls::Files;
 
 pub const ROOT_VARIABLE: &str = "KINDRED_ROOT";
 pub const AGENT_DIR: &str = "var/lib/kindred-agent";
+/// The roles that have a certificate. The probe runs as the gateway's user, and so shares that one.
+pub const ROLES: [Role; 3] = [Role::Node, Role::Gateway, Role::Operator];
 
 /// The key and the chain are one file, so that one rename replaces both.
 pub fn files(root: &Path, role: Role) -> Files {

@@ -3,12 +3,16 @@
 use std::sync::Arc;
 
 use kindred_core::env::Env;
+use kindred_health::facts::FactKind;
 use kindred_health::limits::{FACT_LOG_BYTES_MAX, LABEL_BYTES_MAX, USER_HASHES_MAX};
 use kindred_health::steps::labels::{APP_LABEL_PREFIX, APP_VERSION, APPROVER_PREFIX, GATEWAY, PLATFORM, label};
 use kindred_health::steps::{GatewayRefusal, Labels, UserGroup};
+use kindred_wire::caller::{Caller, Role};
 use kindred_wire::gateways::{REPORT_BYTES_MAX, REPORT_ENTRIES_MAX, report_text};
 use kindred_wire::labels::{APP_LABELS_MAX, ClientLabels, STANDARD_LABELS};
 use kindred_wire::pb::status::v1 as pb;
+use kindred_wire::reason::Reason;
+use kindred_wire::status::{Failure, WHY};
 use prost::Message as _;
 use tonic::{Request, Response, Status};
 
@@ -36,8 +40,15 @@ impl pb::gateways_server::Gateways for GatewaysService {
         &self,
         request: Request<pb::ReportGatewayRequest>,
     ) -> Result<Response<pb::ReportGatewayReply>, Status> {
+        let role = request.extensions().get::<Caller>().map(|caller| caller.role);
         let pb::ReportGatewayRequest { report, groups, is_resent, facts } = request.into_inner();
         let is_of_probe = report.is_none() && facts.is_some();
+        let mut kinds = facts.iter().flat_map(|log| &log.entries).map(|entry| FactKind::from_name(&entry.kind));
+        if role == Some(Role::Probe) && !(is_of_probe && kinds.all(|kind| kind == Some(FactKind::ProbeFailed))) {
+            return Err(Failure::new(Reason::CallerNotAllowed)
+                .with(WHY, "a probe reports only its own failures")
+                .into());
+        }
         let report = if is_of_probe { None } else { Some(checked_report(report.unwrap_or_default())?) };
         if let Some(log) = facts.map(checked_facts).transpose()? {
             let now_ms = self.monitor.counts.now_ms();

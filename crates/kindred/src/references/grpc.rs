@@ -42,6 +42,7 @@ fn link(full_name: &str) -> String {
 fn rules(method: &Method) -> String {
     let callers = match (method.roles, method.public.map(|rule| rule.access)) {
         ([Role::Operator], None) => "operator",
+        ([Role::Gateway, Role::Operator, Role::Probe], None) => "gateway or probe",
         ([Role::Gateway, Role::Operator], access) => match access {
             None => "gateway",
             Some(Access::Unchecked | Access::GetNonce) => "public",

@@ -71,7 +71,7 @@ pub fn renew(layout: &Layout, deployment: &Deployment, now_s: u64) -> anyhow::Re
     let machine_key = KeyPair::from_pem(&files::read(&path)?).with_context(|| path.display().to_string())?;
     let issuer = Issuer::new(machine_params(&machine_key), machine_key);
     let chain = to_pem(&own_certificate(layout)?);
-    for role in Role::ALL {
+    for role in kindred_config::certificates::managed::ROLES {
         let key = KeyPair::generate()?;
         let certificate = leaf_params(deployment, role, now_s)?.signed_by(&key, &issuer)?;
         let text = format!("{}{chain}{}", certificate.pem(), key.serialize_pem());

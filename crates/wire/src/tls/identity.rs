@@ -32,7 +32,7 @@ pub enum NoIdentity {
     #[error("the certificate has {0} SPIFFE URIs instead of one")]
     Count(usize),
     /// The URI does not have the expected form.
-    #[error("`{0}` is not spiffe://kindred/<trust domain>/<node|gateway|operator>/<name>")]
+    #[error("`{0}` is not spiffe://kindred/<trust domain>/<node|gateway|operator|probe>/<name>")]
     Form(String),
 }
 

@@ -3,6 +3,7 @@
 {{- $metadata := include "kindred.metadata" (list . "kindred-probe" "-probe") }}
 {{- $selector := include "kindred.selector" (list . "kindred-probe") }}
 {{- $login := $probe.login }}
+{{- $reports := include "kindred.probeReports" . }}
 {{- $url := $probe.url | default (join "," .Values.gateway.publicUrl | splitList "," | first) }}
 {{- $flags := dict
   "url" (required "the probe needs probe.url or gateway.publicUrl" $url)
@@ -11,6 +12,7 @@
   "api-url" $probe.apiUrl
   "interval" $probe.interval
   "timeout" $probe.timeout
+  "address" (and $reports (include "kindred.address" .))
 }}
 {{- if eq $login "oauth" }}
   {{- $_ := set $flags "oauth-token-url" (required "probe.login=oauth needs probe.oauth.tokenUrl" $probe.oauth.tokenUrl) }}
@@ -23,12 +25,6 @@
 {{- else if and .Values.gateway.jwt.jwks (not $probe.extraArgs) }}
   {{- fail "the gateway has an identity provider, so set probe.login to oauth or token" }}
 {{- end }}
-# The probe is an outsider: its service account gets no certificate.
-apiVersion: v1
-kind: ServiceAccount
-metadata: {{- $metadata | nindent 2 }}
-automountServiceAccountToken: false
----
 apiVersion: apps/v1
 kind: Deployment
 metadata: {{- $metadata | nindent 2 }}
@@ -62,18 +58,26 @@ spec:
             {{- range $probe.extraArgs }}
             - {{ quote . }}
             {{- end }}
-          env: {{- include "kindred.caEnv" . | default "[]" | nindent 12 }}
+          env:
+            {{- if $reports }}
+            {{- include "kindred.clientEnv" . | nindent 12 }}
+            {{- include "kindred.caEnv" . | indent 12 }}
+            {{- else }}
+            {{- include "kindred.caEnv" . | default "[]" | nindent 12 }}
+            {{- end }}
           ports:
             - name: operations
               containerPort: 7481
           {{- include "kindred.probes" . | nindent 10 }}
           volumeMounts:
+            {{- if $reports }}{{ include "kindred.tlsMounts" . | nindent 12 }}{{ end }}
             - name: probe
               mountPath: /etc/kindred/probe
               readOnly: true
             {{- include "kindred.caMount" . | indent 12 }}
             {{- include "kindred.items" $probe.extraVolumeMounts | indent 12 }}
       volumes:
+        {{- if $reports }}{{ include "kindred.tlsVolumes" (list . "probe") | nindent 8 }}{{ end }}
         - name: probe
           secret:
             secretName: {{ $probe.existingSecret | quote }}

@@ -6,7 +6,7 @@ use kindred_config::certificates::managed;
 use kindred_core::crypto::canonical::sha256;
 use kindred_core::id::hex;
 use kindred_tests::run_long_test;
-use kindred_wire::caller::Role;
+
 use serde_json::{Value, json};
 
 use super::machine::{Machine, enter_network};
@@ -46,7 +46,7 @@ async fn released_machine(fixtures: &Fixtures) -> Machine {
     install(fixtures, &a);
     // The fixtures have no certificates, which would have expired.
     a.spawn("agent");
-    let certificates = Role::ALL.map(|role| managed::files(&a.path(""), role));
+    let certificates = managed::ROLES.map(|role| managed::files(&a.path(""), role));
     wait_for("the agent to issue certificates", async || {
         certificates.iter().all(|it| it.certificate.exists()).then_some(()).ok_or_else(|| a.read("agent.log"))
     })

@@ -173,6 +173,22 @@ async fn operator_request_needs_account() {
 }
 
 #[tokio::test]
+async fn probe_reports_only_its_own_failures() {
+    use kindred_wire::pb::status::v1::{FactEntry, FactLog, GatewayReport, ReportGatewayRequest};
+    let fixture = Fixture::new().await;
+    let gateway = Some(GatewayReport { name: "edge".into(), ..Default::default() });
+    for (kind, report, is_allowed) in
+        [("probe_failed", None, true), ("no_quorum", None, false), ("probe_failed", gateway, false)]
+    {
+        let entries = vec![FactEntry { kind: kind.into(), ..Default::default() }];
+        let facts = Some(FactLog { entries, ..Default::default() });
+        let body = prost::Message::encode_to_vec(&ReportGatewayRequest { report, facts, ..Default::default() });
+        let answer = fixture.send_as(Role::Probe, "kindred.status.v1.Gateways/ReportGateway", body).await;
+        assert_eq!(answer.err().and_then(|it| Reason::of(&it)), (!is_allowed).then_some(Reason::CallerNotAllowed));
+    }
+}
+
+#[tokio::test]
 async fn bad_possession_proof_is_refused() {
     for method in ["kindred.account.v1.Account/ReplacePrimary", "kindred.session.v1.Session/RotateDeviceKey"] {
         let fixture = Fixture::new().await;

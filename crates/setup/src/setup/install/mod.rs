@@ -181,7 +181,7 @@ fn repair_agent_files(layout: &Layout, deployment: &Deployment) -> anyhow::Resul
     if !trust.exists() {
         files::write(&trust, &files::read(&layout.machine_certificate())?, Access::PUBLIC)?;
     }
-    if Role::ALL.iter().any(|role| !layout.tls(*role).certificate.exists()) {
+    if kindred_config::certificates::managed::ROLES.iter().any(|role| !layout.tls(*role).certificate.exists()) {
         authority::renew(layout, deployment, now_s())?;
     }
     Ok(())

@@ -5,7 +5,7 @@
 {{/* The identities of each role, as JSON. */}}
 {{- define "kindred.roles" -}}
 {{- $roles := dict -}}
-{{- range $role, $suffixes := dict "node" (list "") "gateway" (list "-gateway") "operator" (list "-operator" "-backup") -}}
+{{- range $role, $suffixes := dict "node" (list "") "gateway" (list "-gateway") "operator" (list "-operator" "-backup") "probe" (list "-probe") -}}
   {{- $identities := list (printf "%s.%s" $role (include "kindred.identityDomain" $)) -}}
   {{- if eq $.Values.tls.source "csiDriverSpiffe" -}}
     {{- $identities = list -}}
@@ -18,6 +18,16 @@
   {{- $_ := set $roles $role (get $.Values.tls.roles $role | default $identities) -}}
 {{- end -}}
 {{- toJson $roles -}}
+{{- end }}
+
+{{/* Whether the probe has a certificate, with which it tells the nodes of its failures. */}}
+{{- define "kindred.probeReports" -}}
+{{ if and .Values.probe.enabled (or (ne .Values.tls.source "secrets") .Values.tls.secrets.probe) }}true{{ end }}
+{{- end }}
+
+{{/* The roles whose certificates the chart issues or requests, as JSON. */}}
+{{- define "kindred.issuedRoles" -}}
+{{ list "node" "gateway" "operator" (ternary "probe" "" .Values.probe.enabled) | compact | toJson }}
 {{- end }}
 
 {{/*

@@ -1,6 +1,6 @@
 {{- if eq .Values.tls.source "certManager" }}
 {{- $_ := required "tls.source is `certManager`, so set tls.certManager.issuerRef.name" .Values.tls.certManager.issuerRef.name }}
-{{- range $role := list "node" "gateway" "operator" }}
+{{- range $role := include "kindred.issuedRoles" . | fromJsonArray }}
 ---
 apiVersion: cert-manager.io/v1
 kind: Certificate

@@ -55,7 +55,7 @@ data:
   {{- end }}
 {{- end }}
 
-{{- range $role := list "node" "gateway" "operator" }}
+{{- range $role := include "kindred.issuedRoles" . | fromJsonArray }}
   {{- $names := include "kindred.dnsNames" (list $ $role) | fromJsonArray }}
   {{- $inputs := list $issuer.Cert $names $settings.generation $settings.days | toJson | sha256sum }}
   {{- $live := include "kindred.lookup" (list $ "v1" "Secret" (include "kindred.tlsSecret" (list $ $role))) | fromJson }}

@@ -1,5 +1,6 @@
 {{- /* One per role, because SPIFFE issuers derive the identity from it. Backups have their own for cloud credentials. */}}
 {{- $suffixes := list "" "-gateway" "-operator" "-backup" }}
+{{- if .Values.probe.enabled }}{{ $suffixes = append $suffixes "-probe" }}{{ end }}
 {{- range $suffixes }}
 ---
 apiVersion: v1

@@ -24,7 +24,7 @@ trust = {{ include "kindred.trustFile" . | toJson }}
 {{- end }}
 
 [tls.roles]
-{{- range $role, $identities := include "kindred.roles" . | fromJson }}
+{{- range $role, $identities := omit (include "kindred.roles" . | fromJson) "probe" }}
 {{ $role }} = {{ toJson $identities }}
 {{- end }}
 {{- range $section, $keys := .Values.config }}
@@ -73,7 +73,8 @@ bootstrap = "manual"
     fieldRef:
       fieldPath: spec.nodeName
 {{- end }}
-{{- $variables := dict }}
+{{- /* Not in the file, which a pod of the previous release reads if it restarts during an upgrade. */}}
+{{- $variables := dict "KINDRED_TLS__ROLES__PROBE" ((include "kindred.roles" $ | fromJson).probe | join ",") }}
 {{- range append (rest .) $.Values.nodes.env }}{{ $variables = mergeOverwrite $variables . }}{{ end }}
 {{- include "kindred.env" $variables }}
 {{- end }}
