@@ -7,6 +7,7 @@ use clap::Subcommand as _;
 use kindred_client::{Client, Error, Operator};
 use kindred_connect::keys::{account_id, session_id};
 use kindred_connect::{RpcContext as _, is_final, rpc_error};
+use kindred_core::id::SessionId;
 use kindred_core::id::{AccountId, AccountRecoveryId, KeyType, RequestId, hex};
 use kindred_device_cli::session::check_code::{CheckCode, print_approval};
 use kindred_device_cli::session::manage::{
@@ -21,6 +22,7 @@ use kindred_reports::records::{
     account_recovery_json, describe_account_recovery, describe_moves, describe_suspension, json_list, print_tombstone,
     role, session_device, session_json, suspension_json, tombstone_json,
 };
+use kindred_reports::sessions::id_start;
 use kindred_wire::pb::account::v1::GetAccountReply;
 use kindred_wire::pb::session::v1::Tombstone;
 use kindred_wire::{pasted, token};
@@ -288,7 +290,10 @@ pub(super) async fn run(client: &Client, args: Args, output: Output) -> anyhow::
         }
         Command::Timeline => timeline::run(client, &account, output).await,
         Command::Pairings => pairings::run(client, &account, output).await,
-        Command::Why(selector) => {
+        Command::Why(mut selector) => {
+            if let Some(start) = selector.session.as_deref().and_then(id_start).filter(|it| it.len() < SessionId::LEN) {
+                selector.session = Some(timeline::complete_session_id(client, &account, &start).await?);
+            }
             let no_session = || Exit::usage("no session specified; pass a session id, --token or --device-key");
             why::explain(client, &account, "", selector.to_proto()?.ok_or_else(no_session)?, output).await
         }

@@ -9,6 +9,7 @@ use kindred_process::text::printable;
 use kindred_reports::records::{
     actor, describe_operator, json_list, lifetime, session_device, session_json, tombstone_json,
 };
+use kindred_reports::sessions::known_sessions;
 use kindred_reports::timeline::{Entry, Timeline, TimelineError, describe_audit_event, is_approval};
 use kindred_wire::convert::tombstone_reason_name;
 use kindred_wire::pb::account::v1::MoveDone;
@@ -33,6 +34,21 @@ pub(super) async fn run(client: &Client, account: &AccountId, output: Output) ->
         Output::Table => print(&timeline),
     }
     Ok(())
+}
+
+/// The id, in hex, of the only known session whose id begins with `start`.
+pub(super) async fn complete_session_id(client: &Client, account: &AccountId, start: &[u8]) -> anyhow::Result<String> {
+    let timeline = Timeline::read(client, account).await.map_err(to_exit)?;
+    let listed = client.sessions(account, "").await.map_err(|error| rpc_error("sessions", &error))?;
+    let mut found = known_sessions(Some(&listed), Some(&timeline)).filter(|it| it.session.starts_with(start));
+    match (found.next(), found.next()) {
+        (Some(only), None) => Ok(hex(&only.session)),
+        (first, _) => Err(Exit::usage(format!(
+            "the timeline has {} whose id begins with {}; pass all 32 hex digits",
+            if first.is_some() { "more than one session" } else { "no session" },
+            hex(start)
+        ))),
+    }
 }
 
 fn to_exit(error: TimelineError) -> anyhow::Error {

@@ -8,5 +8,6 @@ pub mod idle;
 
 pub mod moment;
 pub mod records;
+pub mod sessions;
 pub mod timeline;
 pub mod topology;

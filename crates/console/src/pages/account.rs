@@ -11,10 +11,11 @@ use kindred_reports::records::{
     EXPIRY_ACTOR, RECOVERY_ACTOR, describe_account_recovery, describe_moves, describe_suspension, expiry, lifetime,
     role,
 };
+use kindred_reports::sessions::{SESSION_START_BYTES, id_start, known_sessions};
 use kindred_reports::timeline::{Entry, Timeline, TimelineError, describe_audit_event};
 use kindred_wire::caller::ReasonedActor;
 use kindred_wire::convert::{SESSION_EXPIRED, raw, tombstone_advice, tombstone_reason_name};
-use kindred_wire::pasted;
+
 use kindred_wire::pb::account::v1::GetAccountReply;
 use kindred_wire::pb::session::v1::why_signed_out_reply::Answer;
 use kindred_wire::pb::session::v1::why_signed_out_request::Which;
@@ -29,9 +30,6 @@ use crate::view::blocks::{Empty, Facts, Field, Lookup, Notice};
 use crate::view::page::{Page, Section};
 use crate::view::table::{Cell, Table};
 use crate::view::text::{duration, or, sentence};
-
-/// How much of a session id the page shows beside a name.
-const SESSION_START_BYTES: usize = 4;
 
 /// Device names by session id.
 type Names = BTreeMap<Vec<u8>, String>;
@@ -59,11 +57,8 @@ pub(super) async fn page(State(nodes): State<Arc<Nodes>>, uri: Uri) -> Page {
     let Some(account) = AccountId::parse(&id) else {
         return refuse(page, StatusCode::BAD_REQUEST, "This is not an account id", "An account id has 1 to 64 bytes.");
     };
-    let session = session.trim().trim_end_matches(['…', '.']);
-    let start = match pasted::hex_bytes(session)
-        .filter(|start| (SESSION_START_BYTES..=SessionId::LEN).contains(&start.len()))
-    {
-        None if !session.is_empty() => {
+    let start = match id_start(&session) {
+        None if !session.trim().is_empty() => {
             let help = "Enter its 32 hex digits, or the first 8.";
             return refuse(page, StatusCode::BAD_REQUEST, "This is not a session id", help);
         }
@@ -137,9 +132,7 @@ async fn read_why(nodes: &Nodes, account: &AccountId, id: SessionId) -> Result<p
 }
 
 fn names(listed: Option<&pb::ListSessionsReply>, timeline: Option<&Timeline>) -> Names {
-    let changes = timeline.into_iter().flat_map(|timeline| &timeline.changes);
-    let ended = changes.flat_map(|change| &change.ended).filter_map(|tombstone| tombstone.session.as_ref());
-    let records = ended.chain(listed.into_iter().flat_map(|listed| &listed.sessions));
+    let records = known_sessions(listed, timeline);
     records.filter_map(|record| Some((record.session.to_vec(), device_name(record.device.as_ref()?)))).collect()
 }
 

@@ -8,7 +8,7 @@ use http::Uri;
 use kindred_health::limits::WINDOW_SECONDS_DEFAULT;
 use kindred_health::snapshot::Snapshot;
 use kindred_health::steps::Journey;
-use kindred_reports::health::answer::{Answer, Scope, span};
+use kindred_reports::health::answer::{Answer, Scope};
 use kindred_reports::health::capitalized;
 use kindred_reports::health::success::journeys;
 use kindred_reports::topology::balance::{Balance, copying_to, pending_move};
@@ -19,8 +19,8 @@ use kindred_wire::pb::admin::v1::{
 };
 use kindred_wire::pb::status::v1::{Condition, GetSummaryReply, JourneyState};
 
-use super::health::answer;
-use super::{incidents, rollouts};
+use super::health::{answer, push_notices};
+use super::rollouts;
 use crate::nodes::Nodes;
 use crate::view::Tone;
 use crate::view::blocks::{Figure, Figures, Notice};
@@ -34,8 +34,9 @@ pub(super) async fn page(State(nodes): State<Arc<Nodes>>, uri: Uri) -> Page {
     let (summary, health, linking, status, gateways) =
         tokio::join!(nodes.summary(), health, nodes.linking(), nodes.cluster_status(), gateways);
     let mut page = Page::live("Overview", &uri);
-    if let Ok(snapshot) = &health {
-        push_faults(&mut page, snapshot);
+    let answer = health.as_ref().ok().map(|snapshot| (Answer::new(snapshot, Scope::Present), snapshot));
+    if let Some((answer, _)) = answer.as_ref().filter(|(answer, _)| answer.fault.is_some()) {
+        page.push(answer::lead(answer));
     }
     page.push(summary.map_or_else(|error| Notice::failed("the service's condition", &error), condition));
     let [reachable, led] = match status.as_ref().ok().and_then(|status| status.topology.as_ref()) {
@@ -48,13 +49,12 @@ pub(super) async fn page(State(nodes): State<Arc<Nodes>>, uri: Uri) -> Page {
     let success = health.as_ref().map_or_else(|_| Figure::unknown(Journey::Linking.title()), success_figure);
     let policy = linking.as_ref().map_or_else(|_| Figure::unknown("Linking policy"), policy_figure);
     page.push(Figures { figures: vec![success, reachable, led, policy] });
-    for incident in linking.iter().flat_map(|linking| &linking.incidents).filter(|incident| incident.closed.is_none()) {
-        page.push(incidents::notice(incident.id, &incident.region, &incident.message));
-    }
-    if let Ok(snapshot) = &health
-        && !snapshot.nodes_missing.is_empty()
-    {
-        page.push(Notice::nodes_missing(&snapshot.nodes_missing));
+    if let Some((mut answer, snapshot)) = answer {
+        push_notices(&mut page, snapshot);
+        answer.other_faults.retain(|fault| fault.is_open());
+        if !answer.other_faults.is_empty() {
+            page.push(Section::new("Other faults").with(answer::faults(&answer.other_faults, snapshot.taken_at_ms)));
+        }
     }
     // A missing gateway is among the faults.
     for finding in gateways.iter().flat_map(findings).filter(|finding| finding.kind != "gateway_missing") {
@@ -69,17 +69,6 @@ pub(super) async fn page(State(nodes): State<Arc<Nodes>>, uri: Uri) -> Page {
         Err(error) => page.push(Section::new("Nodes and shards").with(Notice::failed("the cluster's status", error))),
     }
     page
-}
-
-fn push_faults(page: &mut Page, snapshot: &Snapshot) {
-    let answer = Answer::new(snapshot, Scope::Present);
-    if answer.fault.is_some() {
-        page.push(answer::lead(&answer));
-    }
-    for fault in answer.other_faults.iter().filter(|fault| fault.is_open()) {
-        let title = format!("{}, {}", fault.cause, span(fault, snapshot.taken_at_ms));
-        page.push(Notice::new(Tone::Warning, &title, &fault.next_step.replace('`', "")));
-    }
 }
 
 fn condition(summary: GetSummaryReply) -> Notice {

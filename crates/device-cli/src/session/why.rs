@@ -20,9 +20,9 @@ use serde_json::json;
 /// Flags that identify a session.
 #[derive(Debug, clap::Args)]
 pub struct SessionSelector {
-    /// Session id, as printed by `list` or `timeline`.
+    /// Session id, as printed by `list` or `timeline`. `kindred ctl` also accepts its first 8 digits.
     #[arg(conflicts_with_all = ["token", "device_key"])]
-    session: Option<String>,
+    pub session: Option<String>,
     /// Identify the session by one of its tokens, even an expired one.
     #[arg(long, value_name = "TOKEN", conflicts_with = "device_key")]
     token: Option<String>,

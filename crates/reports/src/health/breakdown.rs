@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use kindred_health::snapshot::{Anomaly, Snapshot, failure_score};
-use kindred_health::steps::labels::{APP_LABEL_PREFIX, APP_VERSION, CANDIDATE, COHORT, PLATFORM, POLICY_VERSION};
+use kindred_health::steps::labels::{
+    APP_LABEL_PREFIX, APP_VERSION, CANDIDATE, COHORT, PLATFORM, POLICY_VERSION, UNKNOWN,
+};
 use kindred_health::steps::{Journey, Step, StepCount, Success, UserGroup, totals};
 
 use super::USERS_MIN;
@@ -132,5 +134,7 @@ fn name(labels: &Filter, members: &[&UserGroup]) -> String {
         POLICY_VERSION => format!("policy {value}"),
         _ => value.clone(),
     });
-    words.collect::<Vec<_>>().join(" ").trim().to_owned()
+    let mut words: Vec<_> = words.collect();
+    words.dedup_by(|a, b| a == b && a == UNKNOWN);
+    words.join(" ").trim().to_owned()
 }

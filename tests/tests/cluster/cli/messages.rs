@@ -113,7 +113,7 @@ fn printed_ids_name_their_own_account(shell: &Shell) {
         let subject = format!("--subject={}", issued["claims"]["sub"].as_str().unwrap());
         assert_eq!(shell.ok(&["ctl", "account", &subject, "show"])["account"], printed);
         let token = format!("\"Bearer {}\"\n", issued["token"].as_str().unwrap());
-        for pasted in [&["--token", &token][..], &[&format!("`{}`.", session.to_uppercase())]] {
+        for pasted in [&["--token", &token][..], &[&format!("`{}`.", session.to_uppercase())], &[&session[..8]]] {
             let why = shell.ok(&[&["ctl", "account", printed, "why"], pasted].concat());
             assert_eq!(why["active"]["session"], session);
         }

@@ -101,7 +101,7 @@ fn affected(fault: &Fault, is_standalone: bool) -> Section {
         .with(facts)
 }
 
-fn faults(faults: &[&Fault], now_ms: u64) -> Table {
+pub(crate) fn faults(faults: &[&Fault], now_ms: u64) -> Table {
     let rows = faults.iter().map(|it| {
         let (tone, next_step) =
             if it.is_open() { (tone(Verdict::of(it)), &*it.next_step) } else { (Tone::Neutral, "") };
@@ -109,7 +109,7 @@ fn faults(faults: &[&Fault], now_ms: u64) -> Table {
         [
             state,
             if it.users == 0 { Cell::text("") } else { Cell::number(it.users) },
-            Cell::name(&it.cause).note(next_step),
+            Cell::name(&it.cause).note(next_step.replace('`', "")),
         ]
     });
     Table::new("Faults", ["State", ">Users", "Cause"], rows)

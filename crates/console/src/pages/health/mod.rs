@@ -100,7 +100,7 @@ fn push_tables(page: &mut Page, snapshot: &Snapshot, query: &Query, by: String) 
     page.push(groups.hint(&hint).with(choices).with(tables::groups(&breakdown(snapshot, &[by], &filter), href)));
 }
 
-fn push_notices(page: &mut Page, snapshot: &Snapshot) {
+pub(super) fn push_notices(page: &mut Page, snapshot: &Snapshot) {
     for incident in &snapshot.incidents {
         page.push(incidents::notice(incident.id, &incident.region, &incident.message));
     }
