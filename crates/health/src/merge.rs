@@ -35,18 +35,12 @@ pub fn merge(parts: impl IntoIterator<Item = Snapshot>) -> Snapshot {
 
 /// Adds up several nodes' baselines.
 pub fn merge_baselines(parts: impl IntoIterator<Item = Baseline>) -> Baseline {
-    let mut merged = Baseline::default();
-
-    let mut groups = GroupTable::default();
-    let mut label_totals = GroupTable::default();
-    for part in parts {
-        groups.add_groups(&part.groups);
-        label_totals.add_groups(&part.label_totals);
-        merged.seconds = merged.seconds.max(part.seconds);
-    }
-    merged.groups = groups.into_groups();
-    merged.label_totals = label_totals.busiest(SNAPSHOT_GROUPS_MAX);
-    merged
+    let mut longest = 0;
+    let merged = merge(parts.into_iter().map(|Baseline { seconds, groups, label_totals }| {
+        longest = longest.max(seconds);
+        Snapshot { groups, label_totals, ..Snapshot::default() }
+    }));
+    Baseline { seconds: longest, groups: merged.groups, label_totals: merged.label_totals }
 }
 
 /// Adds what `other` has besides groups and series.

@@ -76,6 +76,9 @@ impl Summary {
         match (worst, linking) {
             (Some(JourneyState::Recovering), _) => say("The service is recovering from a problem. You can try again."),
             (Some(_), _) => {}
+            (None, _) if lacks_gateway(faults) => {
+                say("A part of the service does not report, so its state is not known.")
+            }
             (None, JourneyState::Unknown) => say("There are not enough users to tell how well linking a device works."),
             (None, _) => say("Linking a device is working normally."),
         }
@@ -99,16 +102,19 @@ pub fn has_succeeded_during(window: &Snapshot, fault: &Fault, journey: Journey) 
     last_ms > fault.started_ms.saturating_add(IN_FLIGHT_MS).max(fault.last_loss_ms.saturating_sub(SUCCESS_AGE_MS_MAX))
 }
 
-/// Whether a whole minute of the fault's last ones had no success.
+/// Whether a whole minute near the fault's end had no success, which shows that the fault did affect users.
 fn had_stopped(window: &Snapshot, fault: &Fault, journey: Journey) -> bool {
     let since_ms = fault.started_ms.max(fault.last_loss_ms.saturating_sub(SUCCESS_AGE_MS_MAX + 30_000));
-    (60..window.window_seconds).step_by(60).any(|age_seconds| {
-        let start_ms =
-            (window.taken_at_ms - window.taken_at_ms % 60_000).saturating_sub(1_000 * u64::from(age_seconds));
+    let this_minute_ms = window.taken_at_ms - window.taken_at_ms % 60_000;
+    let is_near_end = |age_seconds: &u32| {
+        let start_ms = this_minute_ms.saturating_sub(1_000 * u64::from(*age_seconds));
+        since_ms <= start_ms && start_ms + 60_000 <= fault.last_loss_ms
+    };
+    let has_no_success = |age_seconds| {
         let mut steps = window.step_series.iter().filter(|it| it.age_seconds == age_seconds).flat_map(|it| &it.steps);
-        let is_inside = since_ms <= start_ms && start_ms + 60_000 <= fault.last_loss_ms;
-        is_inside && !steps.any(|it| it.step == journey.goal() && it.succeeded > 0)
-    })
+        !steps.any(|it| it.step == journey.goal() && it.succeeded > 0)
+    };
+    (60..window.window_seconds).step_by(60).filter(is_near_end).any(has_no_success)
 }
 
 /// The state of the fault as users are told of it for this journey, if they are.
@@ -143,12 +149,16 @@ fn judge(window: &Snapshot, faults: &[Fault], journey: Journey) -> JourneyState 
         let start_ms = window.taken_at_ms.saturating_sub(1_000 * u64::from(window.window_seconds));
         let had_fault = faults.iter().any(|it| it.last_seen_ms >= start_ms && it.journeys.contains(&journey));
         let is_usual = had_fault || Success::new(window).share(journey, &totals(&window.groups)) >= Some(0.5);
-        // Nobody counts the users of a gateway that is cut off.
-        let is_whole =
-            !faults.iter().any(|it| it.state == FaultState::Active && it.kind() == Some(FactKind::GatewayMissing));
-        let works = is_recent && is_usual && is_whole && window.succeeded(journey.goal()) >= SUCCESSES_MIN;
+
+        let works =
+            is_recent && is_usual && !lacks_gateway(faults) && window.succeeded(journey.goal()) >= SUCCESSES_MIN;
         if works { JourneyState::Operational } else { JourneyState::Unknown }
     })
+}
+
+/// Nobody counts the users of a gateway that is cut off.
+fn lacks_gateway(faults: &[Fault]) -> bool {
+    faults.iter().any(|it| it.state == FaultState::Active && it.kind() == Some(FactKind::GatewayMissing))
 }
 
 /// What users see, and where.

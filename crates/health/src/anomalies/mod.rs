@@ -11,7 +11,7 @@ mod wording;
 use crate::analysis::{ALL, Analysis};
 use crate::diagnosis::is_server_error;
 use crate::faults::{Difference, Severity};
-use crate::limits::SHORT_INTERVAL_SECONDS;
+use crate::limits::{ANSWER_DEADLINE_MS, SHORT_INTERVAL_SECONDS};
 use crate::snapshot::Anomaly;
 use crate::steps::labels::APPROVER_PREFIX;
 use crate::steps::{GatewayRefusal, Labels, Loss, LossReason, Step};
@@ -66,6 +66,8 @@ pub(crate) fn find(windows: &[&Analysis], is_explained: impl Fn(&Finding) -> boo
             findings.extend(unscanned::find(&window.snapshot));
         }
         for mut finding in findings {
+            let lag_ms = if finding.anomaly.step == Step::Answer { ANSWER_DEADLINE_MS } else { 0 };
+            finding.losses.first_ms = finding.losses.first_ms.saturating_sub(lag_ms);
             finding.window_seconds = window_seconds;
             finding.anomaly.window_seconds = window_seconds;
             finding.anomaly.first_seen_ms = window.snapshot.taken_at_ms;
@@ -96,8 +98,13 @@ fn add(found: &mut Vec<Finding>, new: Finding) {
     known.anomaly.severity = known.anomaly.severity.max(new.anomaly.severity);
     let is_larger = excess(&new) > 1.25 * excess(known) && new.anomaly.is_named() >= known.anomaly.is_named();
     if new.anomaly.names(&known.anomaly) || (is_larger && new.anomaly.directness() >= known.anomaly.directness()) {
-        let severity = known.anomaly.severity;
-        *known = Finding { window_seconds: known.window_seconds, anomaly: Anomaly { severity, ..new.anomaly }, ..new };
+        let anomaly = Anomaly { severity: known.anomaly.severity, ..new.anomaly };
+        let mut losses = new.losses;
+        // The record collects its users as they come, and a longer window would add the ordinary ones from before.
+        if known.anomaly.is_same(&anomaly) && anomaly.expected > 0 {
+            losses.user_hashes = std::mem::take(&mut known.losses.user_hashes);
+        }
+        *known = Finding { anomaly, losses, window_seconds: known.window_seconds, differences: new.differences };
     }
 }
 

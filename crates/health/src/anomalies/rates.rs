@@ -11,7 +11,7 @@ use crate::analysis::regression::SERVICE_PENALTY;
 use crate::analysis::sample::Sample;
 use crate::analysis::{Analysis, Model, poisson_gain};
 use crate::faults::{Difference, Severity};
-use crate::limits::ANSWER_DEADLINE_MS;
+
 use crate::outcome::{Outcome, sum};
 use crate::snapshot::{Anomaly, Snapshot};
 use crate::steps::{GatewayRefusal, Loss, Step};
@@ -142,8 +142,7 @@ fn describe(window: &Analysis, model: &Model, group: &Group) -> Option<Finding> 
         .filter(|loss| loss.reason == reason || reason == REPORTED)
         .for_each(|loss| losses.add(loss));
     if measure.is_of_losses() {
-        let lag_ms = if measure.step == Step::Answer { ANSWER_DEADLINE_MS } else { 0 };
-        losses.first_ms = losses.first_ms.max(rise_ms(&window.snapshot, measure.step)).saturating_sub(lag_ms);
+        losses.first_ms = losses.first_ms.max(rise_ms(&window.snapshot, measure.step));
     }
     Some(Finding { losses, differences: differences(window, model, group), ..anomaly.into() })
 }

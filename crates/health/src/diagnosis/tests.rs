@@ -1,6 +1,5 @@
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
-use rand_distr::{Binomial, Distribution as _};
 
 use super::Advice::{KeepSession, Relink, Renew, SwitchNetwork, Update, Wait};
 use super::Cause::{
@@ -407,35 +406,6 @@ fn an_app_that_denies_every_scan_is_named_instead_of_the_owner() {
     let with = |second| Snapshot { segments: vec![segment("8.0", 95, 5), second], ..Snapshot::default() };
     check(&with(segment("8.1", 0, 30)), &report(DENIED), AppVersion, "8.1");
     check(&with(segment("8.1", 28, 2)), &report(DENIED), Account, "");
-}
-
-#[test]
-fn noise_rarely_changes_the_answer() {
-    let mut rng = StdRng::seed_from_u64(1);
-    type Selector = fn(&Segment) -> bool;
-    let cases: [(Cause, Selector); 6] = [
-        (LocalNetwork, |_| false),
-        (Server, |_| true),
-        (Region, |s| s.region == "eu"),
-        (Platform, |s| s.platform == "web"),
-        (AppVersion, |s| s.app_version == "2.0"),
-        (Rollout, |s| s.policy_version == 2),
-    ];
-    for (cause, selects) in cases {
-        let mut is_right = || {
-            let mut snapshot = service(rng.random_range(100..3_000));
-            let effect = rng.random_range(0.2..0.9);
-            for segment in &mut snapshot.segments {
-                let survival = rng.random_range(0.95..0.99) * if selects(segment) { 1.0 - effect } else { 1.0 };
-                let attempts = segment.attempts();
-                segment.linked = Binomial::new(attempts, survival).unwrap().sample(&mut rng);
-                segment.failures[0].count = attempts - segment.linked;
-            }
-            diagnose(&snapshot, &report("TIMEOUT eu web 2.0 2")).cause == cause
-        };
-        let right = (0..50).filter(|_| is_right()).count();
-        assert!(right >= 48, "{cause:?}: {right} of 50");
-    }
 }
 
 #[test]

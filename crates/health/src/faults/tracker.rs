@@ -12,7 +12,7 @@ use crate::limits::{
 };
 use crate::outcome::sum;
 use crate::snapshot::Anomaly;
-use crate::steps::{Journey, Step, StepCount, labels};
+use crate::steps::{Journey, Step, labels};
 
 /// Time without a loss after which a fault is recovering, unless its losses were always rare.
 const RECOVERING_MS: u64 = 45_000;
@@ -68,11 +68,13 @@ fn is_echo(fault: &Fault, finding: &Finding, now_ms: u64) -> bool {
     let new = &finding.anomaly;
     // A silence is counted at its deadline, and a refusal after its retries.
     let is_silence = matches!(new.step, Step::Answer | Step::HistoryStart | Step::History);
-    let until_ms = fault.last_loss_ms.saturating_add(if fault.is_fact() {
-        RETRY_GRACE_MS + if is_silence { ANSWER_DEADLINE_MS } else { RETRY_GRACE_MS }
-    } else {
-        0
-    });
+    let late_ms = match (fault.is_fact(), is_silence) {
+        (true, true) => RETRY_GRACE_MS + ANSWER_DEADLINE_MS,
+        (true, false) => 2 * RETRY_GRACE_MS,
+        (false, true) => ANSWER_DEADLINE_MS,
+        (false, false) => 0,
+    };
+    let until_ms = fault.last_loss_ms.saturating_add(late_ms);
     let window_ms = 1_000 * u64::from(finding.window_seconds + finding.window_seconds / 10 + 10);
     let is_in_window = now_ms.saturating_sub(window_ms) < until_ms;
     if fault.is_fact() {
@@ -132,7 +134,9 @@ fn add_finding(fault: &mut Fault, finding: &Finding, now_ms: u64) {
     fault.severity = fault.severity.max(anomaly.severity);
     fault.window_seconds = fault.window_seconds.min(*window_seconds);
     // Reports join any active fault, so their users may have another problem.
-    if anomaly.directness() > 0 || fault.symptoms.first().is_none_or(|cause| cause.directness() == 0) {
+    let is_of_its_users =
+        anomaly.directness() > 0 || fault.symptoms.first().is_none_or(|cause| cause.directness() == 0);
+    if is_of_its_users && (*window_seconds == fault.window_seconds || anomaly.expected == 0) {
         count_users(fault, finding);
     }
     // What a window still has of a fault that is over may by chance be of one group.
@@ -169,7 +173,7 @@ fn count_users(fault: &mut Fault, finding: &Finding) {
         fault.users.max(people).max(if anomaly.total == 0 || anomaly.severity == Severity::Notice {
             losses.users()
         } else {
-            anomaly.count
+            anomaly.count.saturating_sub(anomaly.expected)
         })
     };
 }
@@ -235,14 +239,18 @@ fn recovery_gains(fault: &Fault, windows: &[&Analysis]) -> impl Iterator<Item = 
     windows.iter().filter_map(move |window| {
         let cause = cause?;
         let group = window.names.key(&cause.labels);
-        let counts = || window.rows(cause.step).filter(|(key, _)| group.contains(key)).map(|(_, count)| count);
-        let lost =
-            sum(counts().flat_map(|it| &it.losses).filter(|it| it.reason == cause.reason).map(|it| it.users())) as f64;
-        let succeeded = sum(counts().map(|it: &StepCount| it.succeeded)) as f64;
+        let counts = |step| window.rows(step).filter(|(key, _)| group.contains(key)).map(|(_, count)| count);
+        let losses = counts(cause.step).flat_map(|it| &it.losses).filter(|it| it.reason == cause.reason);
+        let lost = sum(losses.map(|it| it.users())) as f64;
         let [usual, faulty] =
             [cause.expected, cause.count].map(|count| (count as f64 / cause.total as f64).clamp(0.001, 0.999));
-        (lost + succeeded > 0.0)
-            .then(|| lost * libm::log(usual / faulty) + succeeded * libm::log((1.0 - usual) / (1.0 - faulty)))
+        // Answers count at their deadline, and approvals at once. The late losses then only show how many users come.
+        let (step, gain_per_loss) = match cause.step {
+            Step::Answer if faulty >= 0.9 => (Step::Approve, usual / faulty - 1.0),
+            step => (step, libm::log(usual / faulty)),
+        };
+        let succeeded = sum(counts(step).map(|it| it.succeeded)) as f64;
+        (lost + succeeded > 0.0).then(|| lost * gain_per_loss + succeeded * libm::log((1.0 - usual) / (1.0 - faulty)))
     })
 }
 

@@ -68,6 +68,17 @@ fn an_outage_without_a_fact_is_noticed_and_so_is_its_end() {
 }
 
 #[test]
+fn unanswered_scans_stop_being_reported_before_the_last_of_them_is_counted() {
+    let mut site = site(0, 100);
+    let start_ms = site.now_ms;
+    assert_eq!(states(&mut site, 240, |it| it.lose_if(true, Step::Answer, "NO_ANSWER")).last(), Some(&Degraded));
+    let after = states(&mut site, 600, |_| {});
+    assert!(after[2..].iter().all(|state| *state <= Recovering), "{after:?} {:?}", site.faults);
+    assert!(matches!(&site.faults[..], [only] if (380..440).contains(&only.users)), "{:?}", site.faults);
+    assert!(site.faults[0].started_ms.abs_diff(start_ms) <= 10_000);
+}
+
+#[test]
 fn a_failed_probe_does_not_overrule_users_who_succeed() {
     for (users_per_minute, expected) in [(0, Degraded), (4, Operational)] {
         let mut site = site(0, users_per_minute);
@@ -92,6 +103,7 @@ fn a_gateway_that_is_cut_off_leaves_nothing_working_and_its_late_counts_open_no_
     let mut site = site(0, 100);
     site.present = vec![Fact::new(FactKind::GatewayMissing, "gw-2", "")];
     assert_eq!(states(&mut site, 60, |_| {}), [Unknown; 6]);
+    assert!(site.summary().message.contains("does not report"));
     site.present = vec![Fact::new(FactKind::GatewayCutOff, "gw-2", "")];
     site.run(60, |_| {});
     site.present.clear();

@@ -97,7 +97,7 @@ fn a_fault_does_not_become_usual_and_ordinary_losses_do_not_revive_it() {
     let mut site = Site::new(0);
     site.run(600, LOST_APPROVALS);
     assert!(site.history.baseline("a", site.now_ms, Default::default()).seconds <= 240);
-    let mut states = Vec::new();
+    let mut states = vec![site.faults[0].state];
     for _ in 0..60 {
         site.run(10, |_| {});
         states.push(site.faults[0].state);
