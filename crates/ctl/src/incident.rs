@@ -43,7 +43,7 @@ pub(super) enum Command {
         #[arg(long, value_name = "TEXT")]
         message: String,
     },
-    /// Close an incident.
+    /// Close an incident. Without a quorum, it only withdraws a message that was posted without one.
     Close {
         /// Incident id. Defaults to the only open incident.
         id: Option<u64>,
@@ -62,7 +62,14 @@ pub(super) enum Command {
 
 pub(super) async fn run(client: &Client, command: Command, output: Output) -> anyhow::Result<()> {
     let request_id = new_request_id();
-    if let Command::Open { message, .. } | Command::Update { message, .. } = &command
+    let notice = match &command {
+        Command::Open { message, .. } | Command::Update { message, .. } if !message.trim().is_empty() => {
+            Some(&**message)
+        }
+        Command::Close { id: None, .. } => Some(""),
+        _ => None,
+    };
+    if let Some(message) = notice
         && client.get_linking().await.rpc_context("get the incidents")?.is_stale
     {
         return post_notice(client, message, output).await;
@@ -105,8 +112,11 @@ pub(super) async fn run(client: &Client, command: Command, output: Output) -> an
 
 async fn post_notice(client: &Client, message: &str, output: Output) -> anyhow::Result<()> {
     client.post_notice(message).await.rpc_context("post a notice")?;
-    let text = "The cluster has no quorum, so no incident was opened or changed. Users see your message until the \
-                outage is resolved.";
+    let effect = match message {
+        "" => "Users no longer see a message that was posted without one",
+        _ => "Users see your message until the outage is resolved",
+    };
+    let text = format!("The cluster has no quorum, so no incident was changed. {effect}.");
     output.print(&json!({ "incident": null, "notice": message }), text)
 }
 

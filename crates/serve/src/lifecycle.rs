@@ -16,13 +16,13 @@ use kindred_store::engine;
 use kindred_telemetry::server;
 use kindred_wire::net::{Net as _, Tcp};
 use kindred_wire::tasks::CriticalTasks;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, oneshot, watch};
 
 use crate::Args;
 use crate::check::{check, start_error};
 use crate::crash_log::CrashLog;
 use crate::health_files::HealthFiles;
-use crate::options::node_options;
+use crate::options::{fail, node_options};
 use crate::setup::Setup;
 use crate::{backend, damage, kubernetes_zone, peer_cache, sampler};
 
@@ -133,7 +133,8 @@ async fn serve(
     let env = kindred_client::env::real();
     let cache = peer_cache::load(&config.node.data_dir);
     let (health_files, stored_health) = HealthFiles::load(&config.node.data_dir);
-    let options = Options { operations, probation, ..node_options(setup, engine, &tasks, &cache)? };
+    let (report_failure, mut write_failure) = watch::channel(String::new());
+    let options = Options { operations, probation, ..node_options(setup, engine, &tasks, &cache, report_failure)? };
     let node = match Node::start(options).await {
         Err(kindred_node::Error::Replica(error)) if error.is_corruption() => {
             return Ok(Ending::Damaged(error.to_string()));
@@ -163,11 +164,23 @@ async fn serve(
     });
     let ending = tokio::select! {
         biased;
+        Ok(()) = write_failure.changed() => {
+            let cause = write_failure.borrow().clone();
+            health.announce_stop(&format!("it could not write to its disk ({cause})")).await;
+            health_files.lock().save(&health);
+            fail(cause)
+        }
         () = signals::interrupted() => Ok(Ending::Interrupted),
         cause = damage::detect(engine, &node) => Ok(Ending::Damaged(cause)),
         task = tasks.panicked() => Err(kindred_process::task_panicked(task)),
     };
+    drop(write_failure);
     saving.abort();
+    match &ending {
+        Ok(Ending::Interrupted) => health.announce_stop("it was stopped").await,
+        Ok(Ending::Damaged(cause)) => health.announce_stop(&format!("its data was damaged ({cause})")).await,
+        Err(_) => {}
+    }
     tracing::info!("not ready: shutting down and transferring leadership");
     drop(stop_backend);
     if let Some(backend) = backend {
@@ -175,11 +188,6 @@ async fn serve(
     }
     node.shutdown(SHUTDOWN_TIMEOUT).await;
     saving_health.abort();
-    match &ending {
-        Ok(Ending::Interrupted) => health.set_stop_cause("it was stopped"),
-        Ok(Ending::Damaged(cause)) => health.set_stop_cause(&format!("its data was damaged ({cause})")),
-        Err(_) => {}
-    }
     health_files.lock().save(&health);
     ending
 }

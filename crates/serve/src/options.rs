@@ -13,13 +13,17 @@ use kindred_store::engine;
 use kindred_store::log_writer::LogWriter;
 use kindred_wire::net::Tcp;
 use kindred_wire::tasks::CriticalTasks;
+use tokio::sync::watch;
 
 use crate::archive::store::LocationStore;
 use crate::setup::Setup;
 
+/// How long a node whose log writer has failed may take to record why. It acknowledges no write meanwhile.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Ends the process when the log writer fails. A write that may not have reached the disk must never be acknowledged,
 /// and a failed sync is never retried. Damage only ends the run, in which the writer then refuses every write.
-struct LogWriterGuard;
+struct LogWriterGuard(watch::Sender<String>);
 
 impl LogWriterGuard {
     fn on_error(&self, error: engine::Error) {
@@ -29,7 +33,10 @@ impl LogWriterGuard {
     }
 
     fn fail(&self, cause: impl std::fmt::Display) {
-        kindred_process::fail(&format!("{cause}; stopping this node"));
+        if self.0.send(cause.to_string()).is_ok() {
+            std::thread::park_timeout(RECORD_TIMEOUT);
+        }
+        fail(cause);
     }
 }
 
@@ -42,15 +49,21 @@ impl Drop for LogWriterGuard {
     }
 }
 
+pub(crate) fn fail(cause: impl std::fmt::Display) -> ! {
+    kindred_process::fail(&format!("{cause}; stopping this node"))
+}
+
+/// `write_failure` gets the cause if the log writer fails. Its receiver must then call [`fail`].
 pub(crate) fn node_options(
     setup: &Setup,
     engine: &Arc<RocksEngine>,
     tasks: &CriticalTasks,
     cache: &kindred_node::PeerCache,
+    write_failure: watch::Sender<String>,
 ) -> anyhow::Result<Options> {
     let Setup { config, keks, transport, .. } = setup;
     let env = kindred_client::env::real();
-    let guard = LogWriterGuard;
+    let guard = LogWriterGuard(write_failure);
     Ok(Options {
         engine: engine.clone(),
         log_writer: LogWriter::run_thread(engine.clone(), Box::new(move |error| guard.on_error(error)))?,

@@ -105,7 +105,7 @@ impl ClusterHealth {
         let open = || faults.iter().filter(|it| it.is_open() && it.is_fact() && !it.journeys.is_empty());
         // An operator can see that a leader is gone before the fact begins.
         let is_current = |ms: u64| open().any(|it| it.started_ms <= ms.saturating_add(FACT_HOLD_MS));
-        let notice = facts.notices().pop().filter(|notice| is_current(notice.wall_ms));
+        let notice = facts.notices().pop().filter(|notice| is_current(notice.wall_ms) && !notice.message.is_empty());
         incidents.chain(notice.map(|it| IncidentNotice { id: 0, region: String::new(), message: it.message })).collect()
     }
 
@@ -223,11 +223,11 @@ impl ClusterHealth {
         let mut facts = table.faults(period.start, now_ms);
         facts.retain(|fault| fault.started_ms < period.end && fault.last_loss_ms >= period.start);
         for notice in table.notices().into_iter().filter(|notice| period.contains(&notice.wall_ms)) {
-            counts.markers.push(Marker::new(
-                notice.wall_ms,
-                "an operator".to_owned(),
-                format!("told users: {}", notice.message),
-            ));
+            let change = match notice.message.as_str() {
+                "" => "withdrew the notice".to_owned(),
+                message => format!("told users: {message}"),
+            };
+            counts.markers.push(Marker::new(notice.wall_ms, "an operator".to_owned(), change));
         }
         let faults = joined(std::mem::take(&mut counts.faults), facts);
         let nodes_reporting = nodes.into_iter().collect();

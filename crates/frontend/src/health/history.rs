@@ -22,6 +22,7 @@ const COPY_INTERVAL: Duration = Duration::from_secs(5);
 /// Old records are downsampled at every this many intervals.
 const COMPACT_EVERY: u64 = 12;
 /// Records in one request, which is at most half a MiB.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(200);
 const RECORDS_PER_REQUEST: usize = 16;
 /// A baseline is computed again after this share of the time that it covers.
 const BASELINE_AGE_DIVISOR: u64 = 100;
@@ -76,9 +77,16 @@ impl HealthHistory {
         (refusals.revision != revision).then(|| (refusals.revision, refusals.encode()))
     }
 
-    /// Says why the node is about to stop, as a clause.
-    pub fn set_stop_cause(&self, cause: &str) {
-        self.facts.lock().own.set_stop_cause(cause);
+    /// Notes why the node is about to stop, as a clause, and tells the peers that answer at once.
+    pub async fn announce_stop(&self, cause: &str) {
+        self.facts.lock().own.set_stop_cause(self.counts.now_ms(), cause);
+        let Some(shards) = self.shards.upgrade() else { return };
+        let mut facts = self.facts();
+        facts.logs.truncate(1);
+        let request = HealthRequest { facts: Some(facts), ..HealthRequest::default() };
+        let sends: Vec<_> =
+            shards.health_peers().into_keys().map(|it| shards.peer_health(it, request.clone())).collect();
+        _ = tokio::time::timeout(ANNOUNCE_TIMEOUT, futures::future::join_all(sends)).await;
     }
 
     /// The history up to now, unless it still has this revision.

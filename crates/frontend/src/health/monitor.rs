@@ -143,6 +143,9 @@ impl HealthObserver for Monitor {
         request.endings.iter().for_each(|ending| self.counts.count_ending(ending));
         self.callers.receive(self, request.callers);
         self.history.keep_copies(&request.records);
+        if let Some(theirs) = request.facts {
+            self.facts.lock().merge(theirs.logs, now_ms.wrapping_sub(theirs.now_ms).cast_signed(), now_ms);
+        }
         HealthReply {
             faults: faults.into_iter().map(Into::into).collect(),
             snapshot: (request.window_seconds > 0).then(|| self.counts.snapshot(request.window_seconds).into()),

@@ -60,10 +60,16 @@ impl Detector {
             sleep(OBSERVATION_INTERVAL).await;
             self.monitor.counts.count_due();
             self.monitor.gateways.tick();
-            if let Some(mut present) = facts::observe(self.router.shards()) {
-                present.extend(self.gateway_facts.lock().iter().cloned());
-                self.monitor.facts.lock().own.observe(self.monitor.counts.now_ms(), &present);
-            }
+            self.write_facts();
+        }
+    }
+
+    fn write_facts(&self) {
+        let present = facts::observe(self.router.shards()).map(|own| [own, self.gateway_facts.lock().clone()].concat());
+        let (now_ms, log) = (self.monitor.counts.now_ms(), &mut self.monitor.facts.lock().own);
+        match present {
+            Some(present) => log.observe(now_ms, &present),
+            None => log.resume(now_ms),
         }
     }
 

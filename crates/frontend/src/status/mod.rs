@@ -138,10 +138,10 @@ impl pb::inspection_server::Inspection for InspectionService {
 
     async fn post_notice(&self, request: Request<pb::PostNoticeRequest>) -> RpcResult<pb::PostNoticeReply> {
         let message = request.into_inner().message;
-        if message.trim().is_empty() || message.len() > TEXT_BYTES_MAX || message.contains(char::is_control) {
-            return Err(invalid("message").expecting(format!("one line of 1 to {TEXT_BYTES_MAX} bytes")).into());
+        if message.len() > TEXT_BYTES_MAX || message.contains(char::is_control) {
+            return Err(invalid("message").expecting(format!("one line of at most {TEXT_BYTES_MAX} bytes")).into());
         }
-        self.monitor.facts.lock().own.post_notice(self.monitor.counts.now_ms(), message);
+        self.monitor.facts.lock().own.post_notice(self.monitor.counts.now_ms(), message.trim().to_owned());
         Ok(Response::new(pb::PostNoticeReply {}))
     }
 

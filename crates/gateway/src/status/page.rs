@@ -123,9 +123,26 @@ fn time(wall_ms: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use kindred_health::steps::Journey;
+    use kindred_health::summary::JourneyStatus;
     use kindred_wire::pb::status::v1::{IncidentNotice, IncidentUpdate};
 
     use super::*;
+
+    #[test]
+    fn the_headline_follows_an_outage_to_its_end() {
+        let headline = |condition: Condition, state: JourneyState, resolved_ms| {
+            let journeys = Journey::ALL.map(|journey| JourneyStatus { journey, state }.into()).into();
+            let reply = GetSummaryReply { condition: condition.into(), journeys, resolved_ms, ..Default::default() };
+            let mut cache = Cache::default();
+            cache.update(&Summary { reply, answer: Answer::Given }, 0, 0);
+            String::from_utf8_lossy(&cache.html).into_owned()
+        };
+        assert!(headline(Condition::Unspecified, JourneyState::Unknown, 0).contains("No known problems"));
+        assert!(headline(Condition::Outage, JourneyState::Outage, 0).contains("There is an outage"));
+        assert!(headline(Condition::Degraded, JourneyState::Recovering, 0).contains("The service is recovering"));
+        assert!(headline(Condition::Unspecified, JourneyState::Unknown, 1).contains("The problem is resolved"));
+    }
 
     #[test]
     fn incidents_are_text_and_outlast_the_cluster_for_a_while() {

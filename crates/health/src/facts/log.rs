@@ -45,10 +45,19 @@ impl Log {
                 None => self.add(fact, now_ms.saturating_sub(fact.lasted_ms), now_ms, 0),
             }
         }
-        self.0.since_ms = if self.0.since_ms == 0 { now_ms } else { self.0.since_ms.min(now_ms) };
-        self.0.until_ms = now_ms;
-        self.0.sequence = self.0.sequence.saturating_add(1);
-        self.trim(now_ms);
+        self.extend_to(now_ms);
+    }
+
+    /// Continues a stored log while its node is starting, and so knows of no leader.
+    pub fn resume(&mut self, now_ms: u64) {
+        if self.0.since_ms == 0 {
+            return;
+        }
+        if now_ms.saturating_sub(self.0.until_ms) >= ABSENCE_MS {
+            self.add_absence(self.0.until_ms, now_ms, true);
+        }
+        self.0.stop_cause.clear();
+        self.extend_to(now_ms);
     }
 
     /// While it did not run, this node saw no leader. That is an outage unless another node saw one.
@@ -80,9 +89,12 @@ impl Log {
     }
 
     /// The log no longer covers the time of an entry that it drops for its size.
-    fn trim(&mut self, now_ms: u64) {
+    fn extend_to(&mut self, now_ms: u64) {
         let oldest_ms = now_ms.saturating_sub(1_000 * u64::from(HISTORY_KEPT_SECONDS));
         let log = &mut self.0;
+        log.since_ms = if log.since_ms == 0 { now_ms } else { log.since_ms.min(now_ms) };
+        log.until_ms = now_ms;
+        log.sequence = log.sequence.saturating_add(1);
 
         log.entries
             .retain(|it| it.ended_ms == 0 || it.ended_ms >= oldest_ms.max(it.started_ms.saturating_add(FACT_HOLD_MS)));
@@ -94,8 +106,9 @@ impl Log {
     }
 
     /// Says why the node is about to stop, as a clause.
-    pub fn set_stop_cause(&mut self, cause: &str) {
+    pub fn set_stop_cause(&mut self, now_ms: u64, cause: &str) {
         self.0.stop_cause = report_text(cause);
+        self.extend_to(now_ms);
     }
 
     pub fn post_notice(&mut self, wall_ms: u64, message: String) {

@@ -43,7 +43,7 @@ pub(super) fn derive(logs: &[&FactLog], now_ms: u64) -> Vec<Fault> {
         }
     }
     let spans = claims.keys().flat_map(|key| spans(*key, &claims, logs, now_ms).into_iter().map(move |it| (*key, it)));
-    let mut faults: Vec<_> = spans.filter_map(|(key, span)| record(key, &span, &claims, now_ms)).collect();
+    let mut faults: Vec<_> = spans.filter_map(|(key, span)| record(key, &span, &claims, logs, now_ms)).collect();
     faults.sort_by_key(|fault| fault.detected_ms);
     faults
 }
@@ -95,13 +95,23 @@ fn join(spans: impl IntoIterator<Item = Range<u64>>, gap_ms: u64) -> Vec<Range<u
     joined
 }
 
-fn record(key: (FactKind, &str), span: &Range<u64>, claims: &Claims<'_>, now_ms: u64) -> Option<Fault> {
+fn record(
+    key: (FactKind, &str),
+    span: &Range<u64>,
+    claims: &Claims<'_>,
+    logs: &[&FactLog],
+    now_ms: u64,
+) -> Option<Fault> {
     let (kind, subject) = key;
     let overlaps = |it: &&Claim<'_>| it.span.start < span.end && span.start < it.span.end;
     let own = || claims[&key].iter().filter(overlaps);
     // Later entries must not change the id. A node knows best why it was down.
     let first = own().min_by_key(|it| (it.entry.detected_ms, it.entry.id))?.entry;
-    let detail = own().find(|it| it.log.node == subject).map_or(&first.detail, |it| &it.entry.detail);
+    let last_log = logs.iter().filter(|log| log.node == subject).max_by_key(|log| log.until_ms);
+    let stop_cause =
+        last_log.filter(|log| kind == FactKind::NodeDown && log.until_ms < span.end).map(|it| &it.stop_cause);
+    let detail =
+        own().find(|it| it.log.node == subject).map(|it| &it.entry.detail).or(stop_cause).unwrap_or(&first.detail);
     // The entry that a node adds after its absence knows nothing of the extent.
     let observed = own().filter(|it| it.entry.detected_ms < span.end.min(it.span.start.saturating_add(FACT_HOLD_MS)));
     let worst = observed

@@ -33,9 +33,10 @@ impl Table {
         let earlier = stored.logs.first().filter(|log| log.node == self.own.0.node && self.own.0.since_ms == 0);
         if let Some(mut own) = earlier.and_then(|log| self.copies.remove(&log.instance)) {
             if own.stop_cause.is_empty() {
-                own.stop_cause = "it ended without a clean stop, as after a crash or a disk error".to_owned();
+                own.stop_cause = "it ended without a clean stop, as after a crash".to_owned();
             }
             self.own = Log(own);
+            self.own.resume(now_ms);
         }
     }
 

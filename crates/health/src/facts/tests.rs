@@ -118,6 +118,20 @@ fn the_time_in_which_no_node_ran_is_an_outage_and_a_rolling_restart_is_none() {
 }
 
 #[test]
+fn a_node_that_has_just_started_knows_of_the_outage_and_a_short_stop_explains_no_later_pause() {
+    let mut cluster = Cluster::new();
+    cluster.tables[0].own.set_stop_cause(START_MS + 100_000, "it was stopped");
+    let stored = cluster.tables[0].newer_than(&BTreeMap::new(), cluster.now_ms(0));
+    let (mut late, mut prompt) = (Table::new("a", 7), Table::new("a", 8));
+    let later_ms = cluster.now_ms(0) + 60_000;
+    late.restore(stored.clone(), later_ms);
+    assert!(late.faults(0, later_ms).iter().any(|it| it.severity == Severity::Outage && it.is_open()));
+    prompt.restore(stored, cluster.now_ms(0));
+    prompt.own.observe(later_ms, &[]);
+    assert!(prompt.faults(0, later_ms).iter().all(|it| it.cause.ends_with("its process was paused")));
+}
+
+#[test]
 fn a_node_that_was_cut_off_is_corrected_by_the_others() {
     let mut cluster = Cluster::new();
     cluster.run(30, &["a", "bc"]);

@@ -72,6 +72,9 @@ pub struct HealthRequest {
     /// Asks for the refusals that are nearest to this time in ms since the Unix epoch; 0 for none.
     #[prost(uint64, tag = "15")]
     pub around_ms: u64,
+    /// The logs of a sender that is about to stop, so that the receiver knows why.
+    #[prost(message, optional, tag = "16")]
+    pub facts: Option<FactLogs>,
     /// What the sender knows of gateways. It asks for the same of the receiver.
     #[prost(message, optional, tag = "20")]
     pub gateways: Option<GatewayNotes>,

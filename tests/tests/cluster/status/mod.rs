@@ -1,4 +1,5 @@
 //! Pairing health and diagnosis.
 
 mod health;
+mod stops;
 mod truth;

@@ -61,7 +61,8 @@ pub(super) async fn describe_ticket(router: &ShardRouter, id: &TicketId) -> Resu
         location: ticket.requester.location.clone(),
         account: account(ticket).map(|account| convert::raw(account.as_bytes())).unwrap_or_default(),
         session,
-        age_ms: read.shard_time_ms.saturating_sub(ticket.opened_at_ms),
+        // The shard's clock stands still without a leader.
+        age_ms: read.shard_time_ms.saturating_sub(ticket.opened_at_ms).saturating_add(read.age_ms),
         ttl_ms: if is_waiting(ticket) { answer.ticket_ttl_ms } else { 0 },
         policy_version: ticket.policy_version(),
         cohort: pb::Cohort::from(cohort(trial.map(|trial| trial.is_candidate))).into(),

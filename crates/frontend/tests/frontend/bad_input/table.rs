@@ -926,7 +926,7 @@ pub const TABLE: &[Row] = &[
         method: "kindred.status.v1.Inspection/PostNotice",
         shared: &[OPERATOR, CLUSTER_WIDE],
         own: &[
-            (C::Empty, Field("message")),
+            (C::Empty, Accepted("it withdraws the notice")),
             (C::Oversized, Field("message")),
             (C::WrongLength, NotApplicable("it has no bytes fields")),
             (C::Deadline, NotApplicable("it queries no shard")),

@@ -182,7 +182,7 @@ export type Notice = Message<"kindred.status.v1.Notice"> & {
   wallMs: bigint;
 
   /**
-   * Display it as plain text.
+   * Display it as plain text. An empty one withdraws the notice before it.
    *
    * @generated from field: string message = 2;
    */

@@ -446,7 +446,7 @@ export const GatewayStateSchema: GenEnum<GatewayState> = /*@__PURE__*/
 export const Gateways: GenService<{
   /**
    * Reports a gateway's state and counts. A gateway calls it when it starts, every 3 s, and when it stops.
-   * A probe sends only `facts`.
+   * A probe sends only `facts`. With the role `probe`, these may only be of the kind `probe_failed`.
    *
    * @generated from rpc kindred.status.v1.Gateways.ReportGateway
    */

@@ -171,7 +171,7 @@ export const FindPairingsReplySchema: GenMessage<FindPairingsReply> = /*@__PURE_
  */
 export type PostNoticeRequest = Message<"kindred.status.v1.PostNoticeRequest"> & {
   /**
-   * One line of 1 to 256 bytes. It replaces an earlier notice.
+   * One line of at most 256 bytes. It replaces an earlier notice, so an empty one withdraws that.
    *
    * @generated from field: string message = 1;
    */
