@@ -274,9 +274,10 @@ fn restored_shards(clients: &Clients, restored: &[(Arc<SimEngine>, RecoveryRepor
         if ShardMap::of(&real.memory)?.as_ref() != Some(&map) {
             return Err(format!("shard {shard} has another shard map").into());
         }
+        let slots = map.slots(shard);
         for key in real.memory.records.keys() {
             accounts += u64::from(matches!(key, Key::Account(_)));
-            if key.slot().is_some_and(|slot| !map.slots(shard).contains(slot)) {
+            if key.slot().is_some_and(|slot| !slots.contains(slot)) {
                 return Err(format!("shard {shard} stores {key:?} without owning its slot").into());
             }
         }

@@ -79,13 +79,15 @@ impl Conformance {
         let mut first_difference = None;
         for (from, candidate) in candidates.iter().rev().filter(|(_, state)| state.exists()) {
             for was_repairing in [false, true] {
-                match compare(candidate, &found, source.incarnations, was_repairing, *from == shard) {
-                    Ok(()) => return Ok(()),
-                    Err(text) => _ = first_difference.get_or_insert(text),
+                match differing(candidate, &found, source.incarnations, was_repairing, *from == shard) {
+                    None => return Ok(()),
+                    Some(states) => _ = first_difference.get_or_insert(states),
                 }
             }
         }
-        Err(format!("it is in no state that it may be in; of the latest, {}", first_difference.unwrap_or_default()))
+        // Describing a difference costs far more than finding it.
+        let text = first_difference.and_then(|[expected, found]| require_equal("state", &expected, &found).err());
+        Err(format!("it is in no state that it may be in; of the latest, {}", text.unwrap_or_default()))
     }
 
     /// Whether it is a ticket that a surviving log has removed on time, with an entry that no replica had applied.
@@ -124,13 +126,14 @@ impl Conformance {
     }
 }
 
-fn compare(
+/// The expected state and the found one, without what a rebuild may change, unless they are equal.
+fn differing(
     before: &State,
     found: &State,
     incarnations: u64,
     was_repairing: bool,
     has_clock: bool,
-) -> Result<(), String> {
+) -> Option<[State; 2]> {
     let mut expected = before.clone();
     let mut found = found.clone();
     match (&mut expected, &found) {
@@ -140,7 +143,7 @@ fn compare(
         (State::Directory(Some(expected)), State::Directory(Some(found))) => expected.home = found.home,
         (State::Account(expected), State::Account(found)) => match (expected.status, found.status) {
             // The deletion was lost, and was repeated because the directory knew of it.
-            (Status::Deleted(lost), Status::Deleted(repeated)) if lost.log_index < repeated.log_index => return Ok(()),
+            (Status::Deleted(lost), Status::Deleted(repeated)) if lost.log_index < repeated.log_index => return None,
             _ => {
                 let recovered = expected.after_disaster_recovery(incarnations, was_repairing);
                 **expected = Account { home: found.home, home_epoch: found.home_epoch, ..recovered };
@@ -152,7 +155,7 @@ fn compare(
         // A migration that the rebuild completes converts timestamps, and excuses silence.
         if has_clock { state.erase(Kind::LastHeard) } else { state.erase_times() }
     }
-    require_equal("state", &expected, &found)
+    (expected != found).then_some([expected, found])
 }
 
 /// Entries are rewritten to fit the accounts, but never so that an account which was deleted is live again (I9, I43).
