@@ -9,6 +9,7 @@ mod multiplex;
 pub(crate) mod pool;
 pub(crate) mod sign_out_hints;
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -49,10 +50,14 @@ use crate::{Config, Error};
 
 /// Time for one node to reply, or to start a stream.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
+/// The same for a write. The SDKs give up after 10 s, and must learn before that their own network works.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(8);
 /// No further node is tried this long after the first.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(20);
 const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
+/// A node that answers a health check too late, but within this time, is slow and not cut off.
+const HEALTH_LATE_TIMEOUT: Duration = Duration::from_secs(8);
 /// A health check that takes this long shows a delay that users notice.
 const HEALTH_SLOW: Duration = Duration::from_secs(1);
 /// Time for a read while no node answers its health checks. The client must learn why before it gives up.
@@ -78,9 +83,9 @@ struct Node {
     address: String,
     /// `None` until the first health check or call.
     is_serving: Mutex<Option<bool>>,
-    /// Whether the last health check found that the node answers, but lacks a shard.
+    /// Whether the last health check found that the node answers, but too late, or lacks a shard.
     is_degraded: AtomicBool,
-    /// Whether the last health check was slow.
+    /// Whether the last health check was answered, but slowly.
     is_slow: AtomicBool,
     urgent_net: Arc<MonitoredNet>,
     other_net: Arc<MonitoredNet>,
@@ -195,8 +200,14 @@ impl Cluster {
             }
             let span = Span::client(method.full_name());
             span.set_text("kindred.node_address", &node.address);
-            let result = timeout(ATTEMPT_TIMEOUT.min(time_left), span.scope(attempt(node))).await;
-            let result = result.unwrap_or_else(|_| Err(Status::deadline_exceeded("no reply in time")));
+            let patience = if method.kind == Kind::Write { WRITE_TIMEOUT } else { ATTEMPT_TIMEOUT };
+            let result = timeout(patience.min(time_left), span.scope(attempt(node))).await.unwrap_or_else(|_| {
+                // A node that passes its health checks is waiting for a shard.
+                Err(match method.kind == Kind::Write && patience < time_left && node.can_answer() {
+                    true => Failure::new(Reason::OutcomeUnknown).into(),
+                    false => late(),
+                })
+            });
             span.set_rpc(method.full_name(), result.as_ref().err());
             let status = match result {
                 Ok(response) => return Ok(response),
@@ -250,19 +261,7 @@ impl Cluster {
         let mut suspected_since: Option<Instant> = None;
         loop {
             if let Some(connection) = node.urgent_connections.connection() {
-                let started = Instant::now();
-                let checked = check_service(&connection, "").await;
-                node.is_slow.store(started.elapsed() >= HEALTH_SLOW, Ordering::Relaxed);
-                let (result, is_degraded) = match checked {
-                    Ok(true) => (Ok(()), false),
-                    Ok(false) => {
-                        let is_degraded = check_service(&connection, ALLOW_DEGRADED).await.unwrap_or(false);
-                        (Err(Status::unavailable("the node is not ready")), is_degraded)
-                    }
-                    Err(status) => (Err(status), false),
-                };
-                node.is_degraded.store(is_degraded, Ordering::Relaxed);
-                node.record_health(result.as_ref().copied());
+                node.check_health(&connection).await;
             }
             let serving = self.nodes.borrow().iter().filter(|node| node.is_serving()).count();
             metrics::gauge!(crate::metrics::NODES).set(serving as f64);
@@ -352,6 +351,28 @@ impl Node {
         resend_if_unsent(|| attempt(connection.clone(), method, metadata.clone(), message.clone())).await
     }
 
+    async fn check_health(&self, connection: &Channel) {
+        let started = Instant::now();
+        let mut check = pin!(check_service(connection, "", HEALTH_LATE_TIMEOUT));
+        let (result, is_degraded) = match timeout(HEALTH_TIMEOUT, &mut check).await {
+            Ok(Ok(true)) => (Ok(()), false),
+            Ok(Ok(false)) => {
+                let is_degraded = check_service(connection, ALLOW_DEGRADED, HEALTH_TIMEOUT).await.unwrap_or(false);
+                (Err(Status::unavailable("the node is not ready")), is_degraded)
+            }
+            Ok(Err(status)) => (Err(status), false),
+            Err(_) => {
+                // Calls prefer other nodes from now on. One that was already slow is likely to answer again.
+                self.is_degraded.store(self.is_slow.load(Ordering::Relaxed), Ordering::Relaxed);
+                self.record_health(Err(&late()));
+                (Err(late()), check.await.is_ok())
+            }
+        };
+        self.is_slow.store((result.is_ok() || is_degraded) && started.elapsed() >= HEALTH_SLOW, Ordering::Relaxed);
+        self.is_degraded.store(is_degraded, Ordering::Relaxed);
+        self.record_health(result.as_ref().copied());
+    }
+
     fn is_serving(&self) -> bool {
         *self.is_serving.lock() == Some(true)
     }
@@ -371,11 +392,10 @@ impl Node {
 }
 
 /// Whether the node reports `service` as serving.
-async fn check_service(connection: &Channel, service: &str) -> Result<bool, Status> {
+async fn check_service(connection: &Channel, service: &str, limit: Duration) -> Result<bool, Status> {
     let request = || HealthCheckRequest { service: service.to_owned() };
     let check = || async { HealthClient::new(connection.clone()).check(request()).await };
-    let reply = timeout(HEALTH_TIMEOUT, resend_if_unsent(check)).await;
-    let reply = reply.map_err(|_| Status::deadline_exceeded("no reply in time"))??;
+    let reply = timeout(limit, resend_if_unsent(check)).await.map_err(|_| late())??;
     Ok(reply.get_ref().status() == ServingStatus::Serving)
 }
 
@@ -408,6 +428,10 @@ async fn attempt(
     Ok(response)
 }
 
+fn late() -> Status {
+    Status::deadline_exceeded("no reply in time")
+}
+
 fn credit_of(metadata: &MetadataMap) -> Option<Credit> {
     Credit::parse(metadata.get(CREDIT_METADATA)?.to_str().ok()?)
 }
@@ -426,4 +450,26 @@ fn is_node_overloaded(error: &Status) -> bool {
 /// Whether the call failed before there was a connection to send it on.
 fn is_connect_error(status: &Status) -> bool {
     causes(status).any(|error| error.is::<tonic::ConnectError>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Ownership;
+    use crate::rpc::methods::{LIST_SESSIONS, find};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_call_that_no_node_answers_fails_before_the_sdks_give_up() {
+        let config = Config::new(Ownership::OpenRegistration);
+        let cluster = Cluster::new(Arc::new(kindred_wire::net::Tcp), &["127.0.0.1:1".to_owned()], &config).unwrap();
+        let nodes = cluster.best_first();
+        let reason = async |method| {
+            let call = cluster.with_failover(&nodes, method, |_| std::future::pending::<Result<(), Status>>());
+            Reason::of(&timeout(Duration::from_secs(9), call).await.unwrap().unwrap_err())
+        };
+        assert_eq!(reason(&LIST_SESSIONS).await, Some(Reason::ShardUnavailable));
+        nodes[0].record_health(Ok(()));
+        let write = find("/kindred.pairing.v1.Pairing/OpenTicket", &[]).unwrap();
+        assert_eq!((reason(write).await, nodes[0].is_serving()), (Some(Reason::OutcomeUnknown), true));
+    }
 }

@@ -1,5 +1,9 @@
 //! What gateways report, as `kindred ctl status` and health show it.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
 use kindred_launcher::Signal;
 use kindred_tests::http::send_request;
 use kindred_tests::run_test;
@@ -7,6 +11,10 @@ use kindred_wire::metrics::{LISTENER_EXPIRING, LISTENER_EXPIRY};
 use kindred_wire::pb::status::v1::{Snapshot, Step};
 use kindred_wire::token::Audience;
 use serde_json::Value;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{Instant, sleep_until};
 
 use super::site::{Gateway, Site};
 use crate::support::wait_for;
@@ -136,9 +144,9 @@ async fn a_node_reports_its_own_pause() {
     run_test(async {
         let site = Site::start().await;
         // A pause is a gap between two observations, which are a second apart.
-        tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+        tokio::time::sleep(Duration::from_secs(3)).await;
         site.node.freeze();
-        tokio::time::sleep(std::time::Duration::from_secs(12)).await;
+        tokio::time::sleep(Duration::from_secs(12)).await;
         site.node.signal(Signal::CONT).unwrap();
         wait_for("the fault", async || {
             let faults = site.operator.health(300).await.map_err(|error| error.to_string())?.faults;
@@ -146,6 +154,49 @@ async fn a_node_reports_its_own_pause() {
             pause.map(drop).ok_or_else(|| format!("{faults:?}"))
         })
         .await;
+    })
+    .await;
+}
+
+async fn copy_with_delay(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, delay_ms: Arc<AtomicU64>) {
+    let (sender, mut receiver) = tokio::sync::mpsc::channel::<(Instant, Vec<u8>)>(4_096);
+    tokio::spawn(async move {
+        while let Some((due, bytes)) = receiver.recv().await {
+            sleep_until(due).await;
+            _ = to.write_all(&bytes).await;
+        }
+    });
+    let mut buffer = vec![0; 64 * 1024];
+    while let Ok(length @ 1..) = from.read(&mut buffer).await {
+        let due = Instant::now() + Duration::from_millis(delay_ms.load(Ordering::Relaxed));
+        _ = sender.send((due, buffer[..length].to_vec())).await;
+    }
+}
+
+#[tokio::test]
+async fn a_gateway_whose_node_answers_late_is_slow_and_not_cut_off() {
+    run_test(async {
+        let site = Site::start().await;
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let flags = format!("--open-registration --address {}", listener.local_addr().unwrap());
+        let delay_ms = Arc::new(AtomicU64::new(0));
+        let (node, delay) = (site.node.gateway.clone(), delay_ms.clone());
+        tokio::spawn(async move {
+            while let (Ok((near, _)), Ok(far)) = (listener.accept().await, TcpStream::connect(&node).await) {
+                let ((requests, to_gateway), (replies, to_node)) = (near.into_split(), far.into_split());
+                tokio::spawn(copy_with_delay(requests, to_node, Arc::default()));
+                tokio::spawn(copy_with_delay(replies, to_gateway, delay.clone()));
+            }
+        });
+        let _gateway = site.gateway(&flags).await;
+        wait_states(&site, &["live"]).await;
+        delay_ms.store(3_500, Ordering::Relaxed);
+        let summary = wait_for("the fault", async || {
+            let summary = site.operator.health_summary().await.map_err(|error| error.to_string())?;
+            if summary.message.contains("slower than usual") { Ok(summary) } else { Err(summary.message) }
+        })
+        .await;
+        assert_eq!((summary.message.matches("slower").count(), summary.message.contains("failing")), (3, false));
     })
     .await;
 }
