@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::analysis::measure::SLOW;
 use crate::facts::FactKind;
 use crate::faults::{Fault, FaultState, Severity};
 use crate::limits::SUCCESSES_MIN;
@@ -169,10 +168,14 @@ fn symptoms(faults: &[&Fault], journeys: &[JourneyStatus]) -> Vec<String> {
         let cause = fault.symptoms.iter().find(|it| it.severity > Severity::Notice);
         let journeys = cause.map_or_else(|| fault.journeys.clone(), |it| vec![Journey::of(it.step)]);
         for journey in journeys.into_iter().filter(|it| state(*it) >= Some(JourneyState::Degraded)) {
-            symptoms.insert((journey, symptom(journey, cause, state(journey) == Some(JourneyState::Outage))));
+            symptoms.insert((
+                journey,
+                symptom(journey, cause, fault.is_slowness(), state(journey) == Some(JourneyState::Outage)),
+            ));
         }
     }
     let mut sentences: Vec<_> = symptoms.into_iter().map(|(_, sentence)| sentence.to_owned()).collect();
+    sentences.dedup();
     // With several faults, users could not tell which group has which.
     if let [fault] = faults {
         sentences.extend(place(fault));
@@ -180,9 +183,9 @@ fn symptoms(faults: &[&Fault], journeys: &[JourneyStatus]) -> Vec<String> {
     sentences
 }
 
-fn symptom(journey: Journey, anomaly: Option<&Anomaly>, is_total: bool) -> &'static str {
-    let is_slow = anomaly.is_some_and(|it| it.reason == SLOW);
+fn symptom(journey: Journey, anomaly: Option<&Anomaly>, is_slow: bool, is_total: bool) -> &'static str {
     match (journey, anomaly.map(|it| (it.step, it.outcome))) {
+        (Journey::LoadingHistory, None) if is_slow => "Loading history is slower than usual.",
         (Journey::LoadingHistory, _) if is_total => "Newly linked devices are not getting their history.",
         (Journey::LoadingHistory, _) => "Some newly linked devices are not getting their history in time.",
         (Journey::Linking, _) if is_slow => "Linking a device is slower than usual.",

@@ -34,6 +34,8 @@ pub const GROUP_ATTEMPTS_MIN: u64 = 20;
 pub const GROUP_FAILURES_MIN: u64 = crate::guardrail::CANDIDATE_FAILURES_MIN;
 /// Smallest clock offset that counts as a cause.
 pub const CLOCK_OFFSET_MS_MIN: u64 = 60_000;
+/// An older success may be from before the client's first attempt, which it repeats for half a minute.
+const SUCCESS_AGE_MS_MAX: u64 = 25_000;
 /// The share of a fault's failures that must have the client's error for the fault to override what the error says.
 const SAME_ERROR_SHARE_MIN: f64 = 0.25;
 
@@ -62,8 +64,11 @@ pub fn diagnose_client(windows: &[&Analysis], faults: &[Fault], report: &Report,
         .filter(|_| kind == ErrorKind::SignedOut)
         .find_map(|index| sign_outs::find(windows[index], &windows[..index]).pop().map(|finding| finding.anomaly));
     let is_shared = windows.iter().any(|window| reports::is_shared(window, report));
-    let fact = known_fact(windows.last().map_or(snapshot, |it| &it.snapshot), faults, steps, report);
-    let trouble = Trouble { fault: fault.or_else(known), fact, wave, is_shared, incidents: &incidents };
+    let longest = windows.last().map_or(snapshot, |it| &it.snapshot);
+    let fact = known_fact(longest, faults, steps, report);
+    let success_ms = longest.last_success_ms(Journey::of(steps[0]).goal());
+    let is_idle = longest.taken_at_ms.saturating_sub(success_ms) > SUCCESS_AGE_MS_MAX;
+    let trouble = Trouble { fault: fault.or_else(known), fact, wave, is_shared, is_idle, incidents: &incidents };
     let mut conclusion = conclude(report, kind, best.as_ref(), trouble);
     // A minimum version opens a record only if hardly any version meets it.
     let is_known = || known_fault(faults, steps, report, &labels).is_some_and(|it| it.reason == report.error);
@@ -190,6 +195,8 @@ struct Trouble<'a> {
     wave: Option<Anomaly>,
     /// Whether other users report the same.
     is_shared: bool,
+    /// Whether nobody has completed the client's journey just now, so that earlier successes say nothing.
+    is_idle: bool,
     incidents: &'a [IncidentNotice],
 }
 
@@ -199,7 +206,7 @@ fn conclude(
     attribution: Option<&Attribution<'_>>,
     trouble: Trouble<'_>,
 ) -> Conclusion {
-    let Trouble { fault, fact, wave, is_shared, incidents } = trouble;
+    let Trouble { fault, fact, wave, is_shared, is_idle, incidents } = trouble;
     let finding = attribution.map_or(Finding::Inconclusive, |it| it.finding);
     if let Some(wave) = wave {
         return Conclusion::wave(&wave);
@@ -242,6 +249,7 @@ fn conclude(
         (_, Some(known), _) | (_, _, Some(known)) => return known.clone(),
         _ => match finding {
             _ if kind == ErrorKind::Server => Conclusion::server_error(),
+            Finding::Healthy if is_idle => clock.unwrap_or_else(|| Conclusion::inconclusive(false)),
             Finding::Healthy => clock.unwrap_or_else(|| Conclusion::local(kind, report)),
             finding => Conclusion::inconclusive(matches!(finding, Finding::Suspicious)),
         },

@@ -11,6 +11,7 @@ use std::cmp::Reverse;
 use serde::{Deserialize, Serialize};
 pub use tracker::update;
 
+use crate::analysis::measure::SLOW;
 use crate::facts::FactKind;
 use crate::limits::SNAPSHOT_EVENTS_MAX;
 use crate::snapshot::Anomaly;
@@ -98,6 +99,12 @@ impl Fault {
 
     pub fn kind(&self) -> Option<FactKind> {
         FactKind::from_name(&self.fact)
+    }
+
+    /// Whether its users still succeed, only later.
+    pub fn is_slowness(&self) -> bool {
+        let cause = self.symptoms.iter().find(|it| it.severity > Severity::Notice);
+        self.kind() == Some(FactKind::GatewaySlow) || cause.is_some_and(|it| it.reason == SLOW)
     }
 
     /// Orders records, worst first. A fact may explain an inferred fault of its severity, but a probe only shows it.

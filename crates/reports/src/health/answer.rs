@@ -94,7 +94,12 @@ impl<'a> Answer<'a> {
         }
         if fault.is_fact() && !fault.journeys.is_empty() {
             let extent = if fault.severity == Severity::Outage { "most" } else { "at least some" };
-            let verb = if fault.state == FaultState::Active { "breaks" } else { "broke" };
+            let verb = match (fault.state == FaultState::Active, fault.is_slowness()) {
+                (true, true) => "delays",
+                (true, false) => "breaks",
+                (false, true) => "delayed",
+                (false, false) => "broke",
+            };
             detail.push(format!("It {verb} {} for {extent} users.", names(fault.journeys.iter().copied(), "and")));
         }
         if fault.state == FaultState::Recovering {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use kindred_health::snapshot::{Anomaly, Snapshot, failure_score};
 use kindred_health::steps::labels::{
-    APP_LABEL_PREFIX, APP_VERSION, CANDIDATE, COHORT, PLATFORM, POLICY_VERSION, UNKNOWN,
+    APP_LABEL_PREFIX, APP_VERSION, CANDIDATE, COHORT, OPERATOR, PLATFORM, POLICY_VERSION, UNKNOWN,
 };
 use kindred_health::steps::{Journey, Step, StepCount, Success, UserGroup, totals};
 
@@ -135,6 +135,6 @@ fn name(labels: &Filter, members: &[&UserGroup]) -> String {
         _ => value.clone(),
     });
     let mut words: Vec<_> = words.collect();
-    words.dedup_by(|a, b| a == b && a == UNKNOWN);
+    words.dedup_by(|a, b| a == UNKNOWN && [UNKNOWN, OPERATOR].contains(&b.as_str()));
     words.join(" ").trim().to_owned()
 }

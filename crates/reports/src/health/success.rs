@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use kindred_health::faults::Fault;
 use kindred_health::snapshot::Snapshot;
 use kindred_health::steps::{Journey, Loss, Step, StepCount, Success, totals};
 use kindred_process::output::thousands;
@@ -9,11 +10,13 @@ use serde::Serialize;
 
 use super::USERS_MIN;
 use super::dimension::{Filter, select};
+use super::timeline::period;
 
 #[derive(Debug, Serialize)]
 pub struct JourneyRow {
     #[serde(skip)]
     pub journey: Journey,
+    /// `None` also if a fault broke the journey and no loss was counted, because its users may never have arrived.
     pub share: Option<f64>,
     pub usual: Option<f64>,
     /// The attempts that completed it. One device can connect many times.
@@ -26,14 +29,18 @@ pub fn journeys(snapshot: &Snapshot) -> [JourneyRow; 4] {
     let success = Success::new(snapshot);
     let steps = totals(&snapshot.groups);
     let earlier = totals(&snapshot.baseline.groups);
+    let since_ms = period(snapshot).start;
     Journey::ALL.map(|journey| {
         let users = |steps: &[StepCount]| users(steps.iter().filter(|it| journey.steps().contains(&it.step)));
+        let lost = lost_users(steps.iter().filter(|it| journey.steps().contains(&it.step) && success.applies(it.step)));
+        let breaks = |it: &Fault| it.journeys.contains(&journey) && !it.is_slowness() && it.last_loss_ms >= since_ms;
+        let share = success.share(journey, &steps);
         JourneyRow {
             journey,
-            share: success.share(journey, &steps),
+            share: share.filter(|share| *share < 1.0 || !snapshot.faults.iter().any(breaks)),
             usual: success.share(journey, &earlier).filter(|_| users(&earlier) >= USERS_MIN),
             succeeded: snapshot.succeeded(journey.goal()),
-            lost: lost_users(steps.iter().filter(|it| journey.steps().contains(&it.step) && success.applies(it.step))),
+            lost,
         }
     })
 }

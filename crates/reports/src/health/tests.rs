@@ -33,6 +33,13 @@ fn ranking(snapshot: &Snapshot, by: &str) -> Vec<String> {
 }
 
 #[test]
+fn a_fault_whose_users_never_arrived_leaves_no_rate_of_100_percent() {
+    let faults = json!([{"journeys": ["linking"], "last_loss_ms": 500_000}]);
+    let snapshot = snapshot(json!({"groups": [group(json!({}), "link", 90, 0)], "faults": faults}));
+    assert_eq!(super::success::journeys(&snapshot)[0].share, None);
+}
+
+#[test]
 fn the_headline_claims_only_what_the_snapshot_shows() {
     let links = |succeeded, lost| json!([group(json!({}), "link", succeeded, lost)]);
     let ended = fault("Links fail", "outage", "ended");
