@@ -56,7 +56,7 @@ impl Nodes {
     {
         let first = self.preferred.load(Ordering::Relaxed);
         let count = self.clients.len();
-        let deadline = Instant::now() + READ_TIMEOUT;
+        let mut deadline = Instant::now() + READ_TIMEOUT;
         let mut calls = FuturesUnordered::new();
         let mut started = 0;
         let mut failure: Option<Error> = None;
@@ -80,7 +80,11 @@ impl Nodes {
                         failure = Some(error);
                     }
                 }
-                Ok(reply) if is_cut_off(&reply) => fallback = Some(reply),
+                Ok(reply) if is_cut_off(&reply) => {
+                    fallback = Some(reply);
+                    // The nodes that it lacks may be frozen. Each that has not been asked still gets its turn.
+                    deadline = deadline.min(Instant::now() + HEDGE_DELAY * (count - started + 1) as u32);
+                }
                 answer => {
                     self.preferred.store(node, Ordering::Relaxed);
                     return answer;
@@ -162,6 +166,19 @@ mod tests {
         assert_eq!(read(&[Hangs, Fails(unknown), Answers]).await, (Err(Some(unknown)), 2));
         assert_eq!(read(&[Down, Fails(unavailable), Down, Hangs]).await, (Err(Some(unavailable)), 4));
         assert_eq!(read(&[Hangs, Hangs]).await, (Err(None), 2));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn frozen_nodes_do_not_hold_back_the_answer_of_the_last_one() {
+        let net: Arc<dyn Net> = Arc::new(Tcp);
+        let nodes = Nodes::connect(&net, &vec!["127.0.0.1:1".to_owned(); 3]).unwrap();
+        let calls = Cell::new(0);
+        let call = |_| {
+            let is_first = calls.replace(calls.get() + 1) == 0;
+            async move { if is_first { Ok(()) } else { std::future::pending().await } }
+        };
+        tokio::time::timeout(READ_TIMEOUT / 2, nodes.read_best(call, |()| true)).await.unwrap().unwrap();
+        assert_eq!(calls.get(), 3);
     }
 
     #[tokio::test(start_paused = true)]

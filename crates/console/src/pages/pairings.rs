@@ -9,7 +9,7 @@ use crate::view::Tone;
 use crate::view::blocks::Notice;
 use crate::view::page::Section;
 use crate::view::table::{Cell, Table};
-use crate::view::text::{duration, sentence};
+use crate::view::text::duration;
 
 pub(super) fn table(title: &'static str, tickets: &[GetTicketReply], names_accounts: bool) -> Table {
     let rows = tickets.iter().map(|it| {
@@ -24,7 +24,7 @@ pub(super) fn table(title: &'static str, tickets: &[GetTicketReply], names_accou
             account::device(it.device.as_ref()),
             scanner,
             Cell::badge(tone, ticket::state(it)),
-            Cell::name(title).note(sentence(&it.explanation)),
+            Cell::name(title).note(ticket::explanation(it)),
         ]
     });
     Table::new(title, ["When", "Device", "Scanned by", "State", "What happened"], rows)

@@ -114,6 +114,12 @@ pub(super) fn verdict(reply: &GetTicketReply) -> (Tone, &'static str, Option<usi
     }
 }
 
+/// What the explanation adds to the verdict.
+pub(super) fn explanation(reply: &GetTicketReply) -> String {
+    let text = sentence(&reply.explanation);
+    text.strip_prefix(&format!("{}. ", verdict(reply).1)).unwrap_or(&text).to_owned()
+}
+
 fn has_begun(handoff: &HandoffSummary) -> bool {
     handoff.status.as_ref().is_some_and(|status| status.state() != HandoffState::NotStarted)
 }
@@ -147,7 +153,7 @@ fn push_ticket(page: &mut Page, ticket: &TicketId, reply: &GetTicketReply) {
     if let Some(done) = done {
         section = section.with(Steps::new(&STEPS, done));
     }
-    page.push(section.with(Notice::new(tone, title, &sentence(&reply.explanation))));
+    page.push(section.with(Notice::new(tone, title, &explanation(reply))));
 
     let cohort = match reply.cohort() {
         Cohort::Candidate => "candidate cohort of a rollout",

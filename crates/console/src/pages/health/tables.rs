@@ -14,8 +14,8 @@ use crate::view::Tone;
 use crate::view::table::{Cell, Table};
 use crate::view::text::{duration, sentence};
 
-pub(crate) const STEPS_HINT: &str = "A user counts as lost once, however often they retry, or in history once a \
-    minute. Durations are accurate within a factor of two. Reports are what clients told Diagnose.";
+pub(crate) const STEPS_HINT: &str = "A user counts as lost once at each step, however often they retry. Durations are \
+    accurate within a factor of two. Reports are what clients told Diagnose.";
 pub(crate) const GROUPS_HINT: &str = "Worst first. Success is the share of users who get through every step.";
 
 pub(crate) fn steps(snapshot: &Snapshot, filter: &Filter) -> Table {
