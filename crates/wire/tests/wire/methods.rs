@@ -11,11 +11,18 @@ const RELEASED: &str = include_str!("methods-0.4.0.txt");
 fn released_methods_keep_their_rules() {
     for line in RELEASED.lines() {
         let method = row_of(&format!("/{}", line.split(' ').next().unwrap()));
-        let roles: Vec<_> = method.roles.iter().map(|role| format!("{role:?}")).collect();
+        let released_roles = method.roles.iter().filter(|role| **role != Role::Probe);
+        let roles: Vec<_> = released_roles.map(|role| format!("{role:?}")).collect();
         let public = method.public.map_or("private".to_owned(), |rule| format!("{:?},{:?}", rule.kind, rule.access));
         let logged = if method.is_logged { "logged" } else { "unlogged" };
         assert_eq!(format!("{} {} {public} {logged}", method.name(), roles.join(",")), line);
     }
+}
+
+#[test]
+fn a_probe_can_only_report_and_check_health() {
+    let allowed = METHODS.iter().filter(|it| it.roles.contains(&Role::Probe) && !it.path.starts_with("/grpc.health."));
+    assert_eq!(allowed.map(Method::name).collect::<Vec<_>>(), ["kindred.status.v1.Gateways/ReportGateway"]);
 }
 
 #[test]
