@@ -92,12 +92,22 @@ fn a_failure_that_make_ignores_is_not_recorded_as_a_pass() {
 }
 
 #[test]
-fn ci_runs_the_touched_suites_and_the_others_that_fit() {
+fn ci_runs_the_touched_suites_first() {
     let repository = Repository::new();
-    repository.check("touch ../fail-long; bash .ci/run", false, "test short long");
-    repository.check("rm ../fail-long; bash .ci/run", true, "test short long");
+    repository.check("touch ../fail-long; CI_MINUTES=2000 bash .ci/run", false, "test short long");
+    repository.check("rm ../fail-long; CI_MINUTES=2000 bash .ci/run", true, "test short long");
     repository.check("bash .ci/run", true, "test short");
-    repository.check("echo edit >c; bash .ci/run", true, "test long short");
+    repository.check("echo edit >c; CI_MINUTES=2000 bash .ci/run", true, "test long short");
+}
+
+#[test]
+fn a_touched_suite_that_does_not_fit_stays_due() {
+    let repository = Repository::new();
+    let run = |line: &str| format!("bash .ci/run >../said; grep -q {line} ../said");
+    repository.check(&run("'Run: .*long'"), true, "test short");
+    repository.check(&run("'Run: .*long'"), true, "test short");
+    repository.check("CI_MINUTES=2000 bash .ci/run", true, "test short long");
+    repository.check(&run("'Not touched.*long'"), true, "test short");
 }
 
 #[test]
@@ -133,7 +143,7 @@ fn sigterm_ends_the_running_suites() {
 #[test]
 fn everything_runs_in_a_source_archive() {
     let repository = Repository::new();
-    repository.check("mv .git ../git; bash .ci/run", true, "test short long");
+    repository.check("mv .git ../git; CI_MINUTES=2000 bash .ci/run", true, "test short long");
     repository.check("scripts/affected >../ran", true, "test");
     // An enclosing repository says nothing about the files that it ignores.
     repository.check("mv ../git ../.git; echo '*' >../.gitignore; scripts/run-suites short", true, "short");
