@@ -233,6 +233,20 @@ def test_a_lifetime_ends_a_watch_on_time_during_an_outage():
     assert run(outlast()).args[:2] == ("STALE", "TOKEN_EXPIRED")
 
 
+def test_a_token_that_was_verified_still_follows_its_keys_and_its_revocation():
+    state = new_checker(VALID_CASE).state
+    token = VALID_CASE["authorization"].partition(" ")[2]
+    session = state.check(token, None)
+    state.apply({"type": "keys", "issuer": "another", "keys": VECTORS["keys"]})
+    with pytest.raises(Refusal, match="TOKEN_ISSUER"):
+        state.check(token, None)
+    state.apply({"type": "keys", "issuer": VECTORS["issuer"], "keys": VECTORS["keys"]})
+    assert state.check(token, None) == session
+    state.apply({"type": "revoked", "sessions": [{"id": session.id, "reason": "A", "keep_ms": DAY_MS}]})
+    with pytest.raises(Refusal, match="SIGNED_OUT"):
+        state.check(token, None)
+
+
 def test_a_stream_ends_when_its_signing_key_is_retired():
     state = new_checker(VALID_CASE).state
     session = state.check(VALID_CASE["authorization"].partition(" ")[2], None)

@@ -133,6 +133,10 @@ class Kindred:
         """@private For the middleware."""
         return ResponseGuard(self._state, session, method)
 
+    def current_checker(self) -> Checker | None:
+        """@private For threads: the result of `checker`, or None if that may have to wait."""
+        return self._checker if self._follower.is_current() else None
+
     async def checker(self) -> Checker:
         """@private For the middleware: like `start`, but a wrong configuration only leaves the checks undetermined."""
         await self._follower.start()

@@ -18,6 +18,9 @@ export const NONCE_CLOCK_TOLERANCE_MS = 1_000;
 export const NONCE_CLOCK_STEP_MS_MAX = 60_000;
 export const NONCE_KEY_BYTES_MIN = 32;
 export const PROOFS_MAX = 1_000_000;
+/** Active devices whose token and key are not read again for each request. Up to twice as many are kept. */
+export const CACHED_DEVICES = 16_384;
+export const CACHED_HEADER_BYTES_MAX = 512;
 export const RETRY_AFTER_S = 1;
 /** The longest URL that a refusal quotes. */
 export const QUOTED_URL_CHARS_MAX = 200;

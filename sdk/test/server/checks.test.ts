@@ -4,6 +4,7 @@ import { describe, expect, test } from 'vitest';
 import { toFeedLine } from '../../src/server/backend/feed-lines.js';
 import { parseNdjson } from '../../src/server/backend/ndjson.js';
 import { issueNonce, verifyNonce } from '../../src/server/checks/nonces.js';
+import { Recent } from '../../src/server/checks/recent.js';
 import { ReplayCache } from '../../src/server/checks/replay.js';
 import { parseSubject } from '../../src/server/checks/token.js';
 import { expectedUrls, normalizeUrl, parsePublicUrl, requestUrl } from '../../src/server/checks/url.js';
@@ -197,9 +198,24 @@ describe('the state', () => {
     const { state, clock } = await vectorChecker();
     const token = tokenWith({ end: vectors.now_ms / 1_000 + 60 });
     clock.ms += 59_999;
-    expect(await state.check(token)).toMatchObject({ verdict: 'VALID' });
+    expect(state.check(token)).toMatchObject({ verdict: 'VALID' });
     clock.ms += 1;
-    expect(await state.check(token)).toMatchObject({ verdict: 'STALE', reason: 'TOKEN_EXPIRED' });
+    expect(state.check(token)).toMatchObject({ verdict: 'STALE', reason: 'TOKEN_EXPIRED' });
+  });
+
+  test('a token that it has verified still follows its keys and its revocation', async () => {
+    const { state } = await vectorChecker();
+    const token = tokenWith({});
+    const { session } = state.check(token) as { session: { id: string; account: string } };
+    const { account } = session;
+    session.account = 'changed by the app';
+    expect(state.check(token)).toMatchObject({ session: { account } });
+    await state.apply({ type: 'keys', issuer: 'another', keys: vectors.keys });
+    expect(state.check(token)).toMatchObject({ reason: 'TOKEN_ISSUER' });
+    await state.apply({ type: 'keys', issuer: vectors.issuer, keys: vectors.keys });
+    expect(state.check(token).verdict).toBe('VALID');
+    await state.apply({ type: 'revoked', sessions: [{ id: session.id, reason: 'A', keep_ms: DAY_MS }] });
+    expect(state.check(token).verdict).toBe('SIGNED_OUT');
   });
 
   test("keeps each source's suspension until it is lifted or expires", async () => {
@@ -214,8 +230,7 @@ describe('the state', () => {
 
   test('dates expiry by the least current shard, and ignores a lagging node', async () => {
     const { state, checkpoint } = await vectorChecker({ sync_age_ms: DAY_MS });
-    const verdictAfter = (...ages: [number, number?]) =>
-      checkpoint(...ages).then(async () => (await state.check(token)).verdict);
+    const verdictAfter = (...ages: [number, number?]) => checkpoint(...ages).then(() => state.check(token).verdict);
     expect([await verdictAfter(DAY_MS, 0), await verdictAfter(0), await verdictAfter(DAY_MS)]).toEqual([
       'VALID',
       'STALE',
@@ -233,6 +248,13 @@ describe('the state', () => {
       expect(state.refusalOf(session)?.verdict).toBe(verdict);
     }
   });
+});
+
+test('a cache keeps what is in use, and at most twice its capacity', () => {
+  const cache = new Recent<number>(4);
+  const keys = Array.from({ length: 100 }, (_, number) => `${number}`);
+  for (const key of keys) expect([cache.set(key, 1), cache.get('0')]).toEqual([1, 1]);
+  expect(keys.filter((key) => cache.get(key)).length).toBeLessThanOrEqual(8);
 });
 
 test('a nonce from the future is explained by the offset', () => {

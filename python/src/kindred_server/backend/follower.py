@@ -45,6 +45,11 @@ class Follower:
         while self._pauses.detect() or not self._may_check.is_set():
             await self._may_check.wait()
 
+    def is_current(self) -> bool:
+        """Whether `start` would have nothing to do or to wait for. Any thread may call this."""
+        is_running = self._task is not None and not self._task.done()
+        return is_running and self._pauses.has_run_lately() and self._may_check.is_set()
+
     def begin_if_new(self) -> None:
         """Starts the task if it has never run, and this thread has an event loop."""
         try:

@@ -28,13 +28,18 @@ class Pauses:
             self._timer.cancel()
         self._timer = None
 
+    def has_run_lately(self) -> bool:
+        """Whether the timer runs, and `detect` would find no pause. Any thread may call this."""
+        return self._timer is not None and abs(self._clock.wall_ms() - self._last_run_ms) <= PAUSE_MS_MIN
+
     def detect(self) -> bool:
         """After a pause, a request or a line of the stream may be handled before the timer, so those call this too."""
         now_ms = self._clock.wall_ms()
         was_paused = self._timer is not None and abs(now_ms - self._last_run_ms) > PAUSE_MS_MIN
-        self._last_run_ms = now_ms
         if was_paused:
             self._on_resume()
+        # Last, so that another thread does not take the state from before the pause for current.
+        self._last_run_ms = now_ms
         return was_paused
 
     def _tick(self) -> None:

@@ -12,6 +12,9 @@ from jwt import PyJWK, PyJWTError
 
 from ..fields import Object, field
 
+# Active devices whose token and key are not read again for each request.
+CACHED_DEVICES_MAX = 16_384
+
 _FIELD_PRIME = 2**255 - 19
 _ORDER_8_Y = int.from_bytes(bytes.fromhex("26e8958fc2b227b045c3f489f2ef98f0d5dfac05d3c63339b13802886d53fc05"), "little")
 _SMALL_ORDER_Y = {0, 1, _FIELD_PRIME - 1, _ORDER_8_Y, _FIELD_PRIME - _ORDER_8_Y}

@@ -1,6 +1,7 @@
 """The format and the signature of a DPoP proof (RFC 9449 §4.2)."""
 
 from dataclasses import dataclass
+from functools import lru_cache
 
 from ..fields import Object, parse_object
 from . import jose
@@ -8,6 +9,7 @@ from .verdict import bad_proof, malformed_proof
 
 PROOF_BYTES_MAX = 8192
 JTI_BYTES_MAX = 256
+_CACHED_HEADER_BYTES_MAX = 512
 # The members of a JWK that hold private or symmetric key material (RFC 7518 §6).
 _PRIVATE_MEMBERS = {"d", "p", "q", "dp", "dq", "qi", "oth", "k"}
 _KEY_KINDS = (("ES256", "EC", "P-256"), ("EdDSA", "OKP", "Ed25519"), ("Ed25519", "OKP", "Ed25519"))
@@ -33,7 +35,7 @@ def verify_proof(text: str) -> Proof:
     header, dot, payload = signed.partition(".")
     if not dot:
         raise malformed_proof(_NOT_JWT)
-    key = _header_key(_object(header))
+    key = _cached_key(header) if len(header) <= _CACHED_HEADER_BYTES_MAX else _header_key(_object(header))
     proof = _claims(_object(payload), key.thumbprint)
     try:
         is_signed = key.verifies(signed, jose.decode(signature, 64))
@@ -42,6 +44,12 @@ def verify_proof(text: str) -> Proof:
     if not is_signed:
         raise bad_proof("DPOP_SIGNATURE")
     return proof
+
+
+@lru_cache(jose.CACHED_DEVICES_MAX)
+def _cached_key(header: str) -> jose.PublicKey:
+    """All proofs of a device have the same header."""
+    return _header_key(_object(header))
 
 
 def _object(part: str) -> Object:

@@ -6,6 +6,7 @@ floor, so a full cache shortens the lifetime of nonces and never permits a repla
 
 import hashlib
 import heapq
+import threading
 from math import inf
 
 from .nonces import NONCE_TTL_MS
@@ -26,13 +27,18 @@ def proof_id_of(holder: str, jti: str) -> bytes:
 
 class ReplayCache:
     def __init__(self, capacity: int = PROOFS_MAX) -> None:
+        self._lock = threading.Lock()
         self._floor_ms = -inf
         self._capacity = capacity
         self._ids: set[bytes] = set()
         self._oldest_first: list[tuple[int, bytes]] = []
 
     def insert(self, proof_id: bytes, issued_ms: int, now_ms: int) -> None:
-        """Records the use of a proof, and raises Refusal unless it is the first."""
+        """Records the use of a proof, and raises Refusal unless it is the first. Any thread may call this."""
+        with self._lock:
+            self._insert(proof_id, issued_ms, now_ms)
+
+    def _insert(self, proof_id: bytes, issued_ms: int, now_ms: int) -> None:
         for _ in range(_EXPIRIES_PER_INSERT):
             self._drop_oldest_before(now_ms - NONCE_TTL_MS)
         if proof_id in self._ids:

@@ -10,7 +10,7 @@ from .clock import Clock
 from .floors import Floors
 from .nonce_source import NonceSource
 from .revocations import Revocations
-from .token import KeySet, parse_subject, verify_token
+from .token import KeySet, parse_subject
 from .verdict import Refusal, Session, bad_token, undetermined
 from .watchers import Watchers
 
@@ -30,6 +30,8 @@ class State:
         self.clock = clock
         self.nonce_source = NonceSource(clock)
         self._keys = KeySet("", {})
+        # Every new stream repeats the keys, and that must not empty their cache.
+        self._keys_line: Object = {}
         self._revocations = Revocations()
         self._enforces_locks = enforces_locks
         # The epochs of accounts, and the key generations of sessions.
@@ -61,10 +63,10 @@ class State:
         """Applies a line of /v1/follow. Raises ValueError if a line of a known type lacks a field."""
         now_ms = self.clock.monotonic_ms()
         match line.get("type"):
-            case "keys":
+            case "keys" if line != self._keys_line:
                 keys = KeySet.parse(line)
                 if keys.keys:
-                    self._keys = keys
+                    self._keys, self._keys_line = keys, line
                     self._session_watchers.notify_all()
             case "revoked":
                 for entry in items(line, "sessions", dict):
@@ -110,7 +112,7 @@ class State:
     def check(self, token: str, holder: str | None) -> Session:
         """Returns the token's session or raises Refusal. If `holder` is given, the token must be bound to that key."""
         now_ms = self.clock.monotonic_ms()
-        claims = verify_token(token, self._keys)
+        claims = self._keys.verify(token)
         if claims is None:
             are_keys_current = self.is_ready and now_ms - self._last_contact_ms <= KEYS_CURRENT_MS
             raise bad_token("TOKEN_KEY") if are_keys_current else undetermined()

@@ -2,6 +2,7 @@
 
 import re
 from dataclasses import dataclass
+from functools import lru_cache, partial
 from urllib.parse import quote, unquote_to_bytes
 
 from ..fields import Object, field, items, optional, parse_object, unsigned
@@ -13,16 +14,32 @@ ACCOUNT_BYTES_MAX = 64
 _ROLES: tuple[Role, ...] = ("primary", "companion")
 
 
-@dataclass(frozen=True)
+class _UnknownKey(Exception):
+    """An exception, so that a stranger's tokens take no room in the cache."""
+
+
 class KeySet:
-    issuer: str
-    keys: dict[str, jose.PublicKey]
+    """It remembers the tokens that it has verified, and so a change of keys forgets them."""
+
+    def __init__(self, issuer: str, keys: dict[str, jose.PublicKey]) -> None:
+        self.issuer = issuer
+        self.keys = keys
+        self._verify = lru_cache(jose.CACHED_DEVICES_MAX)(partial(_verify, issuer, keys))
 
     @staticmethod
     def parse(source: Object) -> "KeySet":
         """Skips keys of other types, which cannot have signed a token."""
         jwks = [jwk for jwk in items(source, "keys", dict) if jwk.get("crv") == "Ed25519"]
         return KeySet(field(source, "issuer", str), {field(jwk, "kid", str): jose.PublicKey(jwk) for jwk in jwks})
+
+    def verify(self, token: str) -> "Claims | None":
+        """Returns None for an unknown key, and raises Refusal for any other fault. Expiry is left to the caller."""
+        try:
+            return self._verify(token)
+        except _UnknownKey:
+            return None
+        except ValueError:
+            raise bad_token("TOKEN_UNREADABLE") from None
 
 
 @dataclass(frozen=True)
@@ -34,24 +51,16 @@ class Claims:
     """The thumbprint of the device key."""
 
 
-def verify_token(token: str, keys: KeySet) -> Claims | None:
-    """Returns None for an unknown key, and raises Refusal for any other fault. Expiry is left to the caller."""
-    try:
-        return _verify(token, keys)
-    except ValueError:
-        raise bad_token("TOKEN_UNREADABLE") from None
-
-
-def _verify(token: str, keys: KeySet) -> Claims | None:
+def _verify(own_issuer: str, keys: dict[str, jose.PublicKey], token: str) -> Claims:
     if len(token) > TOKEN_BYTES_MAX:
         raise ValueError("the token is too long")
     header, payload, signature = map(jose.decode, token.split("."))
     if len(signature) != 64:
         raise ValueError("the signature has the wrong length")
     kid = _key_id(header)
-    key = keys.keys.get(kid)
+    key = keys.get(kid)
     if key is None:
-        return None
+        raise _UnknownKey
     if not key.verifies(token.rpartition(".")[0], signature):
         raise bad_token("TOKEN_SIGNATURE")
 
@@ -62,7 +71,7 @@ def _verify(token: str, keys: KeySet) -> Claims | None:
     numbers = {name: unsigned(claims, name) for name in ("exp", "iat", "rnw", "sv", "gen")}
     ends_at_s = None if claims.get("end") is None else unsigned(claims, "end")
     holder = field(field(claims, "cnf", dict), "jkt", str)
-    if issuer != keys.issuer:
+    if issuer != own_issuer:
         raise bad_token("TOKEN_ISSUER")
 
     jose.decode(token_id, 16)

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TypeVar
 
-from ..checks.checker import Credentials
+from ..checks.checker import Checker, Credentials
 from ..checks.response import refusal_response
 from ..checks.url import Url
 from ..checks.verdict import Refusal, Session
@@ -126,12 +126,7 @@ class SyncKindred:
 
     def is_accepted(self, session: Session) -> bool:
         """False once a checked session is no longer accepted. Without a middleware, ask before each chunk."""
-
-        async def recheck() -> bool:
-            checker = await self._kindred.get().checker()
-            return checker.state.refusal(session) is None
-
-        return run_in_background(recheck())
+        return self._checker().state.refusal(session) is None
 
     def guard_response(self, session: Session, method: str) -> ResponseGuard:
         """@private For the middleware."""
@@ -140,21 +135,19 @@ class SyncKindred:
     def check_parsed(self, method: str, url: Url, headers: Headers) -> CheckResult:
         """@private For the middleware."""
         credentials = Credentials.from_headers(_values(headers, "authorization"), _values(headers, "dpop"))
-        nonce = None
-
-        async def check() -> tuple[Session, bytes | None]:
-            nonlocal nonce
-            checker = await self._kindred.get().checker()
-            nonce = checker.nonce() if checker.uses_dpop(credentials) else None
-            return checker.check_in_process(method, url, credentials)
-
+        checker = self._checker()
+        nonce = checker.nonce() if checker.uses_dpop(credentials) else None
         try:
-            session, proof_id = run_in_background(check())
+            session, proof_id = checker.check_in_process(method, url, credentials)
             if proof_id and self._shared:
                 self._shared.use_blocking(proof_id)
         except Refusal as refusal:
             return CheckResult(None, *refusal_response(refusal, nonce))
         return CheckResult(session, 200, {"dpop-nonce": nonce} if nonce else {}, b"")
+
+    def _checker(self) -> Checker:
+        kindred = self._kindred.get()
+        return kindred.current_checker() or run_in_background(kindred.checker())
 
     def _read(self, value_of: Callable[[Kindred], T]) -> T:
         async def read() -> T:

@@ -57,5 +57,5 @@ _loop = PerProcess(_start_loop)
 
 
 def run_in_background(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Waits for a coroutine on the background thread. Only that thread uses a checker, so checkers need no locks."""
+    """Waits for a coroutine on the background thread. Only that thread changes the keys and the revocations."""
     return asyncio.run_coroutine_threadsafe(coroutine, _loop.get()).result()

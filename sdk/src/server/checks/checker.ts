@@ -45,7 +45,7 @@ export class Checker {
     let outcome: Outcome;
     if (!token) outcome = noToken(scheme);
     else if (sent === 'DPoP') outcome = await this.#checkDpop(request, token);
-    else outcome = scheme === 'DPoP' ? badProof('DPOP_REQUIRED') : await this.#state.check(token);
+    else outcome = scheme === 'DPoP' ? badProof('DPOP_REQUIRED') : this.#state.check(token);
     const answer = isRefusal(outcome) ? toResponse(outcome, scheme) : { session: outcome.session, headers: {} };
     // Every response has a new nonce, so that an active device never has to repeat a request.
     if (scheme === 'DPoP') Object.assign(answer.headers, { 'dpop-nonce': this.#newNonce() });
@@ -69,7 +69,7 @@ export class Checker {
     const nonce = verifyNonce(proof.nonce, this.#nonceSecrets, nonceSource.nowMs());
     if (isRefusal(nonce)) return nonce;
     const issuedMs = nonceSource.toCacheMs(nonce.issuedMs);
-    const outcome = await this.#state.check(token, proof.holder);
+    const outcome = this.#state.check(token, proof.holder);
     // Anyone can make proofs, so only those with a valid token take space in the cache.
     if (isRefusal(outcome)) return outcome;
     const refusal = this.#used.use(proof, issuedMs, nonceSource.toCacheMs(nonceSource.nowMs()));

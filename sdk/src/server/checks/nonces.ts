@@ -9,6 +9,8 @@ import { badProof, earlyNonce, type Refusal } from './verdict.js';
 const ISSUER = randomBytes(8);
 const BODY_BYTES = 16;
 const TAG_BYTES = 16;
+const KEY_PREFIX = 'kindred dpop nonce key';
+const derivedKeys = new WeakMap<Uint8Array, Buffer>();
 
 export function issueNonce(secret: Uint8Array, nowMs: number): string {
   const body = Buffer.concat([ISSUER], BODY_BYTES);
@@ -30,6 +32,7 @@ export function verifyNonce(nonce: string, secrets: Uint8Array[], nowMs: number)
 }
 
 function tag(secret: Uint8Array, body: Buffer): Buffer {
-  const key = createHash('sha512').update('kindred dpop nonce key').update(secret).digest();
+  let key = derivedKeys.get(secret);
+  if (!key) derivedKeys.set(secret, (key = createHash('sha512').update(KEY_PREFIX).update(secret).digest()));
   return createHmac('sha256', key).update(body).digest().subarray(0, TAG_BYTES);
 }

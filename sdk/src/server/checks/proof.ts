@@ -1,15 +1,17 @@
 // A DPoP proof (RFC 9449 §4.3), apart from its nonce and whether it is a replay.
-import { createHash } from 'node:crypto';
-import { calculateJwkThumbprint, type CryptoKey, importJWK, type JWK } from 'jose';
+import { createHash, type KeyObject } from 'node:crypto';
+import { calculateJwkThumbprint, type JWK } from 'jose';
 import { isObject, type JsonObject, parseObject } from '../json.js';
-import { JTI_BYTES_MAX, PROOF_BYTES_MAX } from '../limits.js';
-import { decode, isSignedBy, split } from './jws.js';
+import { CACHED_DEVICES, CACHED_HEADER_BYTES_MAX, JTI_BYTES_MAX, PROOF_BYTES_MAX } from '../limits.js';
+import { decode, importKey, isSignedBy, split } from './jws.js';
+import { Recent } from './recent.js';
 import { expectedUrls, normalizeUrl } from './url.js';
 import { badProof, isRefusal, malformedProof, type Refusal, wrongMethod, wrongUrl } from './verdict.js';
 
 /** The members of a JWK that hold private or symmetric key material (RFC 7518 §6). */
 const PRIVATE_MEMBERS = ['d', 'p', 'q', 'dp', 'dq', 'qi', 'oth', 'k'];
 const COORDINATE_BYTES = 32;
+const NOT_JWT = 'it must be a JWT of three base64url parts without padding';
 
 /** What a proof must have been signed for. */
 export interface Expected {
@@ -26,12 +28,20 @@ export interface Proof {
   nonce: string;
 }
 
+interface Signer {
+  key: KeyObject;
+  holder: string;
+}
+
+/** By the encoded header, which is the same in all proofs of a device. Nothing but that text decides an entry. */
+const signers = new Recent<Signer>(CACHED_DEVICES);
+
 export async function verifyProof(proof: string, expected: Expected): Promise<Proof | Refusal> {
   if (proof.length > PROOF_BYTES_MAX) return malformedProof(`it must be at most ${PROOF_BYTES_MAX} bytes long`);
   const parts = split(proof);
-  const [header, claims] = [parseObject(parts.header), parseObject(parts.payload)];
-  if (!header || !claims) return malformedProof('it must be a JWT of three base64url parts without padding');
-  const signer = await readSigner(header);
+  const claims = parseObject(parts.payload);
+  if (!parts.header || !claims) return malformedProof(NOT_JWT);
+  const signer = signers.get(parts.header) ?? (await learnSigner(parts.header));
   if (isRefusal(signer)) return signer;
   const { jti, htm, htu, iat, ath, nonce } = claims;
   if (typeof jti !== 'string' || !jti || Buffer.byteLength(jti) > JTI_BYTES_MAX) {
@@ -40,17 +50,23 @@ export async function verifyProof(proof: string, expected: Expected): Promise<Pr
   if (typeof htm !== 'string') return malformedProof('htm must be the method of the request');
   if (typeof htu !== 'string') return malformedProof('htu must be the URL of the request');
   if (typeof iat !== 'number') return malformedProof('iat must be a number of seconds since 1970');
-  if (!parts.signature || !(await isSignedBy(proof, signer.key))) return badProof('DPOP_SIGNATURE');
+  if (!isSignedBy(parts, signer.key)) return badProof('DPOP_SIGNATURE');
   if (htm !== expected.method) return wrongMethod(htm, expected.method);
   const signedUrl = normalizeUrl(htu);
   const urls = expectedUrls(expected.url, expected.publicUrls);
   if (!signedUrl || !urls.includes(signedUrl)) return wrongUrl(signedUrl, urls);
   if (ath !== createHash('sha256').update(expected.token).digest('base64url')) return badProof('DPOP_TOKEN_HASH');
   if (typeof nonce !== 'string') return badProof('DPOP_NONCE_MISSING');
-  return { holder: await calculateJwkThumbprint(signer.jwk), jti, nonce };
+  return { holder: signer.holder, jti, nonce };
 }
 
-async function readSigner(header: JsonObject): Promise<{ key: CryptoKey; jwk: JWK } | Refusal> {
+async function learnSigner(encoded: string): Promise<Signer | Refusal> {
+  const header = parseObject(decode(encoded));
+  const signer = header ? await readSigner(header) : malformedProof(NOT_JWT);
+  return isRefusal(signer) || encoded.length > CACHED_HEADER_BYTES_MAX ? signer : signers.set(encoded, signer);
+}
+
+async function readSigner(header: JsonObject): Promise<Signer | Refusal> {
   const { typ, alg, jwk: members } = header;
   // `typ` is a media type, whose case and prefix do not matter (RFC 7515 §4.1.9).
   if (typeof typ !== 'string' || !/^(application\/)?dpop\+jwt$/i.test(typ)) {
@@ -69,7 +85,7 @@ async function readSigner(header: JsonObject): Promise<{ key: CryptoKey; jwk: JW
   const coordinates = isP256 ? { x, y } : { x };
   const jwk = { kty, crv, ...coordinates } as JWK;
   const isComplete = Object.values(coordinates).every((coordinate) => decode(coordinate, COORDINATE_BYTES));
-  const key = isComplete && (await importJWK(jwk, alg).catch(() => undefined));
-  if (key) return { key: key as CryptoKey, jwk };
+  const key = isComplete && (await importKey(jwk, alg));
+  if (key) return { key, holder: await calculateJwkThumbprint(jwk) };
   return malformedProof('jwk must be a point on its curve, with 32 bytes of base64url for each coordinate');
 }

@@ -1,10 +1,13 @@
 // The keys and revocations that tokens are checked against, and the verdict rules of docs/reference/tokens.md.
-import { type CryptoKey, importJWK, type JWK } from 'jose';
+import type { KeyObject } from 'node:crypto';
+import type { JWK } from 'jose';
 import type { Checkpoint, FeedLine } from '../backend/feed-lines.js';
-import { EXPIRY_LEEWAY_S, FAIL_STATIC_MS, KEYS_CURRENT_MS } from '../limits.js';
+import { CACHED_DEVICES, EXPIRY_LEEWAY_S, FAIL_STATIC_MS, KEYS_CURRENT_MS } from '../limits.js';
 import type { Clock } from './clock.js';
 import { Floors } from './floors.js';
+import { importKey } from './jws.js';
 import { NonceSource } from './nonce-source.js';
+import { Recent } from './recent.js';
 import { type Grant, type KeySet, parseSubject, verifyToken } from './token.js';
 import {
   badToken,
@@ -37,6 +40,8 @@ export class SessionState {
   /** For each session, when each source's notice ends. */
   readonly #suspended = new Map<string, Map<number, number>>();
   #keys?: KeySet;
+  /** Every new stream repeats the keys, and that must not empty their cache. */
+  #keysSource = '';
   /** The time up to which the revocations of all shards are complete. */
   #completeMs = -Infinity;
   /** The same for single regions, until all shards have reported. */
@@ -68,23 +73,25 @@ export class SessionState {
   }
 
   /** If `holder` is given, the token must be bound to the key with that thumbprint. */
-  async check(text: string, holder?: string): Promise<Outcome> {
+  check(text: string, holder?: string): Outcome {
     const keys = this.#keys;
     if (!keys || this.#lastContactMs === -Infinity) return UNDETERMINED;
-    const token = await verifyToken(text, keys);
+    const token = verifyToken(text, keys);
     if (isRefusal(token)) {
       return token.reason === 'TOKEN_KEY' && this.#contactAgeMs > KEYS_CURRENT_MS ? UNDETERMINED : token;
     }
     if (holder !== undefined && holder !== token.holder) return badToken('TOKEN_HOLDER');
-    this.#grants.set(token.session, token.grant);
-    const refusal = this.refusalOf(token.session);
+    // The app may change the object that it gets.
+    const session = { ...token.session };
+    this.#grants.set(session, token.grant);
+    const refusal = this.refusalOf(session);
     if (refusal) return refusal;
     const completeMs = this.#regionCompleteMs.get(token.region) ?? this.#completeMs;
     if (completeMs === -Infinity) return undetermined(`the revocations of region ${token.region} are missing`);
     // A token is stale only if it had expired while its home shard could still renew it.
     const syncedMs = Math.max(completeMs, this.#clock.monotonicMs() - FAIL_STATIC_MS) + this.#wallOffsetMs;
     const isExpired = syncedMs >= (token.expiresS + EXPIRY_LEEWAY_S) * 1_000;
-    return isExpired ? badToken('TOKEN_EXPIRED') : { verdict: 'VALID', session: token.session };
+    return isExpired ? badToken('TOKEN_EXPIRED') : { verdict: 'VALID', session };
   }
 
   /** Why a session is not accepted now. A stream or socket may outlive the `exp` of its token, so that is ignored. */
@@ -199,13 +206,16 @@ export class SessionState {
 
   /** Keeps the current keys if none of the new ones is usable. */
   async #replaceKeys(issuer: string, jwks: JWK[]): Promise<void> {
-    const keys = new Map<string, CryptoKey>();
+    const source = JSON.stringify([issuer, jwks]);
+    if (source === this.#keysSource) return;
+    const keys = new Map<string, KeyObject>();
     for (const { kid, kty, crv, x } of jwks) {
       if (typeof kid !== 'string' || kty !== 'OKP' || crv !== 'Ed25519') continue;
-      const key = await importJWK({ kty, crv, x }, 'EdDSA').catch(() => undefined);
-      if (key) keys.set(kid, key as CryptoKey);
+      const key = await importKey({ kty, crv, x }, 'EdDSA');
+      if (key) keys.set(kid, key);
     }
-    if (keys.size > 0) this.#keys = { issuer, keys };
+    if (keys.size === 0) return;
+    [this.#keys, this.#keysSource] = [{ issuer, keys, verified: new Recent(CACHED_DEVICES) }, source];
   }
 
   #sweep(nowMs: number): void {

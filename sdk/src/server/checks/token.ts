@@ -1,11 +1,12 @@
 // The format and signature of a token (docs/reference/tokens.md).
 import { isUtf8 } from 'node:buffer';
-import type { CryptoKey } from 'jose';
+import type { KeyObject } from 'node:crypto';
 import { ACCOUNT_BYTES_MAX } from '../../limits.js';
 import { isObject, isUnsigned, type JsonObject, parseObject } from '../json.js';
 import { TOKEN_BYTES_MAX } from '../limits.js';
 import { decode, isSignedBy, split } from './jws.js';
-import { badToken, type Refusal, type Session } from './verdict.js';
+import type { Recent } from './recent.js';
+import { badToken, isRefusal, type Refusal, type Session } from './verdict.js';
 
 /** The characters that `sub` holds literally. All other bytes are percent-encoded in upper case. */
 const LITERAL = /[A-Za-z0-9\-._~!$&'()*+,;=@]/;
@@ -14,7 +15,9 @@ const LOW_SURROGATES = 0xdc00;
 export interface KeySet {
   issuer: string;
   /** By `kid`, which is `REGION.THUMBPRINT`. */
-  keys: ReadonlyMap<string, CryptoKey>;
+  keys: ReadonlyMap<string, KeyObject>;
+  /** The tokens that these keys have signed. Other keys start with none. */
+  verified: Recent<Token>;
 }
 
 /** The claims by which access can be taken away from a token that was accepted. */
@@ -36,17 +39,24 @@ export interface Token {
   holder: string;
 }
 
-/** Ignores expiry and revocation. */
-export async function verifyToken(token: string, { issuer, keys }: KeySet): Promise<Token | Refusal> {
+/** Ignores expiry and revocation, so the result for a token never changes. */
+export function verifyToken(text: string, keys: KeySet): Token | Refusal {
+  const known = keys.verified.get(text);
+  if (known) return known;
+  const token = readToken(text, keys);
+  return isRefusal(token) ? token : keys.verified.set(text, token);
+}
+
+function readToken(token: string, { issuer, keys }: KeySet): Token | Refusal {
   const parts = token.length <= TOKEN_BYTES_MAX ? split(token) : {};
-  const { alg, typ, kid, ...others } = parseObject(parts.header) ?? {};
+  const { alg, typ, kid, ...others } = parseObject(decode(parts.header)) ?? {};
   const isKnownHeader = alg === 'EdDSA' && typ === 'at+jwt' && Object.keys(others).length === 0;
   if (!isKnownHeader || typeof kid !== 'string' || !parts.payload || !parts.signature) {
     return badToken('TOKEN_UNREADABLE');
   }
   const key = keys.get(kid);
   if (!key) return badToken('TOKEN_KEY');
-  if (!(await isSignedBy(token, key))) return badToken('TOKEN_SIGNATURE');
+  if (!isSignedBy(parts, key)) return badToken('TOKEN_SIGNATURE');
   const claims = parseObject(parts.payload);
   if (!claims || !hasClaims(claims)) return badToken('TOKEN_UNREADABLE');
   if (claims.iss !== issuer) return badToken('TOKEN_ISSUER');
