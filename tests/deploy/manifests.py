@@ -68,12 +68,13 @@ EVERYTHING: Object = {
     "monitoring": {"podMonitor": True, "prometheusRule": True, "labels": {"release": "prometheus"}},
     "otel": {"env": {"OTEL_TRACES_SAMPLER_ARG": 0.1}, "existingSecret": "otel"},
 }
+ROLE_SECRETS: Object = {"node": "n", "gateway": "g", "operator": "o", "probe": "p"}
 TLS_SOURCES: dict[str, Object] = {
     "helm": {},
     "certManager": {"source": "certManager", "certManager": {"issuerRef": {"name": "ca"}}, "trustConfigMap": "roots"},
     "csiDriverSpiffe": {"source": "csiDriverSpiffe"},
-    "secrets": {"source": "secrets", "secrets": {"node": "n", "gateway": "g", "operator": "o"}},
-    "perPod": {"source": "secrets", "secrets": {"node": "n", "gateway": "g", "operator": "o", "perPod": True}},
+    "secrets": {"source": "secrets", "secrets": ROLE_SECRETS},
+    "perPod": {"source": "secrets", "secrets": {**ROLE_SECRETS, "perPod": True}},
 }
 RESTORE: Object = {
     "keys": {"existingSecret": "kindred-keys"},

@@ -156,7 +156,7 @@ tls:
     gateway: ""
     # -- Like `tls.secrets.node`, for the client pod and the Jobs.
     operator: ""
-    # -- Like `tls.secrets.node`, for the probe. Without it, a failing probe raises its alert but opens no fault.
+    # -- Like `tls.secrets.node`, for the probe, which tells the nodes of its failures.
     probe: ""
     # -- Gives each node its own certificate. The nodes' Secret then has `ca.pem`, and `POD.pem` and `POD.key` for each
     # pod. A pod mounts only its own files, and needs a restart after a renewal.

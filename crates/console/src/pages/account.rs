@@ -15,7 +15,6 @@ use kindred_reports::sessions::{SESSION_START_BYTES, id_start, known_sessions};
 use kindred_reports::timeline::{Entry, Timeline, TimelineError, describe_audit_event};
 use kindred_wire::caller::ReasonedActor;
 use kindred_wire::convert::{SESSION_EXPIRED, raw, tombstone_advice, tombstone_reason_name};
-
 use kindred_wire::pb::account::v1::GetAccountReply;
 use kindred_wire::pb::session::v1::why_signed_out_reply::Answer;
 use kindred_wire::pb::session::v1::why_signed_out_request::Which;

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use kindred_core::env::Env;
 use kindred_health::facts::{Fact, FactKind};
 use kindred_health::snapshot::Snapshot;
-use kindred_health::steps::{Journey, UserGroup};
+use kindred_health::steps::{Journey, Loss, Step, UserGroup};
 use kindred_wire::gateways::{REPORT_INTERVAL_MS, clock_offset_ms};
 use kindred_wire::pb::status::v1::{GatewayReport, GatewayState, ListGatewaysReply};
 use kindred_wire::routing::health::{GatewayNotes, HealthRequest};
@@ -76,12 +76,25 @@ impl Gateways {
             self.counts.record_events(Snapshot { markers: news.markers, ..Snapshot::default() });
         }
         if news.is_new_batch && !groups.is_empty() {
+            self.share_refused_approvals(&groups);
             self.counts.record_groups(groups);
         }
         // This node may stop next, and the others would then miss the gateway.
         if is_stopping {
             self.list().await;
         }
+    }
+
+    /// Any node may be waiting for these answers.
+    fn share_refused_approvals(&self, groups: &[UserGroup]) {
+        let losses = groups.iter().filter_map(|group| group.step(Step::Approve)).flat_map(|count| &count.losses);
+        let refused_approvals: BTreeMap<_, _> = Loss::total(losses).attempts_by_user().collect();
+        let Some(shards) = self.shards.upgrade().filter(|_| !refused_approvals.is_empty()) else { return };
+        self.counts.note_refused_approvals(&refused_approvals);
+        let request = HealthRequest { refused_approvals, ..HealthRequest::default() };
+        tokio::spawn(async move {
+            join_all(shards.health_peers().into_keys().map(|peer| shards.peer_health(peer, request.clone()))).await
+        });
     }
 
     /// Learns what another node knows, and returns what this one knows.

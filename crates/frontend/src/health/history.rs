@@ -21,8 +21,9 @@ use crate::ticket_notes::TicketNotes;
 const COPY_INTERVAL: Duration = Duration::from_secs(5);
 /// Old records are downsampled at every this many intervals.
 const COMPACT_EVERY: u64 = 12;
-/// Records in one request, which is at most half a MiB.
+/// Time for which a node that stops waits until its peers know why.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(200);
+/// Records in one request, which is at most half a MiB.
 const RECORDS_PER_REQUEST: usize = 16;
 /// A baseline is computed again after this share of the time that it covers.
 const BASELINE_AGE_DIVISOR: u64 = 100;

@@ -141,6 +141,7 @@ impl HealthObserver for Monitor {
         let faults = if request.wants_faults { self.faults.lock().clone() } else { Vec::new() };
         self.counts.openers.receive(self, request.openers);
         request.endings.iter().for_each(|ending| self.counts.count_ending(ending));
+        self.counts.note_refused_approvals(&request.refused_approvals);
         self.callers.receive(self, request.callers);
         self.history.keep_copies(&request.records);
         if let Some(theirs) = request.facts {

@@ -11,7 +11,6 @@ use crate::analysis::regression::SERVICE_PENALTY;
 use crate::analysis::sample::Sample;
 use crate::analysis::{Analysis, Model, poisson_gain};
 use crate::faults::{Difference, Severity};
-
 use crate::outcome::{Outcome, sum};
 use crate::snapshot::{Anomaly, Snapshot};
 use crate::steps::{GatewayRefusal, Loss, Step};
@@ -135,12 +134,8 @@ fn describe(window: &Analysis, model: &Model, group: &Group) -> Option<Finding> 
         severity: severity(model, group, reason, sampled.0),
         ..Anomaly::new(measure.step, reason, window.names.labels(group))
     };
-    let mut losses = Loss::default();
     // Ordinary losses for other reasons would keep the fault from recovering.
-    window
-        .losses(measure, *group)
-        .filter(|loss| loss.reason == reason || reason == REPORTED)
-        .for_each(|loss| losses.add(loss));
+    let mut losses = Loss::total(window.losses(measure, *group).filter(|it| it.reason == reason || reason == REPORTED));
     if measure.is_of_losses() {
         losses.first_ms = losses.first_ms.max(rise_ms(&window.snapshot, measure.step));
     }

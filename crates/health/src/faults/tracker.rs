@@ -12,7 +12,7 @@ use crate::limits::{
 };
 use crate::outcome::sum;
 use crate::snapshot::Anomaly;
-use crate::steps::{GatewayRefusal, Journey, Step, labels};
+use crate::steps::{Journey, Step, labels};
 
 /// Time without a loss after which a fault is recovering, unless its losses were always rare.
 const RECOVERING_MS: u64 = 45_000;
@@ -89,10 +89,7 @@ fn is_echo(fault: &Fault, finding: &Finding, now_ms: u64) -> bool {
     let is_known = |symptom: &Anomaly| symptom.is_same(new) || symptom.names(new) || new.names(symptom);
     let is_same =
         fault.symptoms.iter().any(is_known) || finding.losses.user_hashes.is_mostly_within(&fault.user_hashes);
-    // The nodes never hear of an approval that a gateway refuses.
-    let hides_answers = |it: &Anomaly| it.step == Step::Approve && GatewayRefusal::from_name(&it.reason).is_some();
-    is_in_window
-        && ((is_same && !fault.is_open()) || (new.step == Step::Answer && fault.symptoms.iter().any(hides_answers)))
+    is_in_window && is_same && !fault.is_open()
 }
 
 /// How closely a finding belongs to a record, if it does.

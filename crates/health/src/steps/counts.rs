@@ -139,8 +139,19 @@ impl Loss {
         all.users()
     }
 
+    pub fn total<'a>(losses: impl IntoIterator<Item = &'a Self>) -> Self {
+        let mut all = Self::default();
+        losses.into_iter().for_each(|loss| all.add(loss));
+        all
+    }
+
     pub fn users(&self) -> u64 {
         self.user_hashes.count().saturating_add(self.other_users).min(self.count)
+    }
+
+    /// The hash of each user, with the attempts that are known to have it.
+    pub fn attempts_by_user(&self) -> impl Iterator<Item = (u32, u64)> {
+        self.user_hashes.0.iter().map(|user| (*user, self.sources.count(Some(*user)).max(1)))
     }
 
     fn record(&mut self, now_ms: u64, attempt: &Attempt) {

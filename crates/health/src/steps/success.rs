@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::counts::add_steps;
-use super::{GatewayRefusal, Loss, LossReason, Step, StepCount, UserGroup, Users};
+use super::{Step, StepCount, UserGroup};
 use crate::merge::add;
 use crate::outcome::sum;
 use crate::snapshot::Snapshot;
@@ -106,20 +106,10 @@ pub(crate) fn add_totals(sum: &mut Vec<StepTotal>, totals: impl IntoIterator<Ite
     }
 }
 
-/// The counts of all `groups` together, in the order of the steps. An approval that a gateway refuses is an unanswered
-/// scan to the nodes, and counts only once.
+/// The counts of all `groups` together, in the order of the steps.
 pub fn totals<'a>(groups: impl IntoIterator<Item = &'a UserGroup>) -> Vec<StepCount> {
     let mut sum = Vec::new();
     groups.into_iter().for_each(|group| add_steps(&mut sum, &group.steps));
-    let refusals = sum.iter().filter(|it| it.step == Step::Approve).flat_map(|it| &it.losses);
-    let refused = Loss::users_of(refusals.filter(|it| GatewayRefusal::from_name(&it.reason).is_some()));
-    for answers in sum.iter_mut().filter(|it| it.step == Step::Answer && refused > 0) {
-        for loss in answers.losses.iter_mut().filter(|it| it.reason == LossReason::NoAnswer.name()) {
-            let users = loss.users().saturating_sub(refused);
-            (loss.count, loss.other_users, loss.user_hashes) = (users, users, Users::default());
-        }
-        answers.losses.retain(|it| it.count > 0);
-    }
     sum
 }
 

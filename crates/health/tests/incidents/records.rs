@@ -48,19 +48,6 @@ fn the_headline_counts_each_user_behind_a_proxy() {
 }
 
 #[test]
-fn an_approval_that_a_gateway_refuses_is_one_loss_and_one_fault() {
-    let mut site = Site::new(0);
-    for user in 0..120 {
-        site.record(&[], Step::Approve, lost("GATEWAY_METHOD"), &[sources::address(2 * user)]);
-        site.run(1, |it| it.lose_if(true, Step::Answer, "NO_ANSWER"));
-    }
-    site.run(120, |it| it.twist = None);
-    let steps = totals(&site.recorder.windows().snapshot(site.now_ms, 240).groups);
-    assert!((120..135).contains(&steps.iter().map(|it| it.lost()).sum::<u64>()), "{steps:?}");
-    assert!(matches!(&site.faults[..], [only] if only.step() == Step::Approve), "{:?}", site.faults);
-}
-
-#[test]
 fn successes_from_before_a_clients_attempts_do_not_show_that_the_service_works() {
     let mut site = Site::new(0);
     let report = Report { stage: Stage::Open, error: "NETWORK".into(), ..Report::default() };

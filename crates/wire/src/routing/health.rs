@@ -75,6 +75,9 @@ pub struct HealthRequest {
     /// The logs of a sender that is about to stop, so that the receiver knows why.
     #[prost(message, optional, tag = "16")]
     pub facts: Option<FactLogs>,
+    /// The number of approvals that a gateway has just refused, by the hash of their account or address.
+    #[prost(btree_map = "fixed32, uint64", tag = "17")]
+    pub refused_approvals: BTreeMap<u32, u64>,
     /// What the sender knows of gateways. It asks for the same of the receiver.
     #[prost(message, optional, tag = "20")]
     pub gateways: Option<GatewayNotes>,

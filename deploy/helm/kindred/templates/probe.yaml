@@ -3,7 +3,6 @@
 {{- $metadata := include "kindred.metadata" (list . "kindred-probe" "-probe") }}
 {{- $selector := include "kindred.selector" (list . "kindred-probe") }}
 {{- $login := $probe.login }}
-{{- $reports := include "kindred.probeReports" . }}
 {{- $url := $probe.url | default (join "," .Values.gateway.publicUrl | splitList "," | first) }}
 {{- $flags := dict
   "url" (required "the probe needs probe.url or gateway.publicUrl" $url)
@@ -12,7 +11,7 @@
   "api-url" $probe.apiUrl
   "interval" $probe.interval
   "timeout" $probe.timeout
-  "address" (and $reports (include "kindred.address" .))
+  "address" (include "kindred.address" .)
 }}
 {{- if eq $login "oauth" }}
   {{- $_ := set $flags "oauth-token-url" (required "probe.login=oauth needs probe.oauth.tokenUrl" $probe.oauth.tokenUrl) }}
@@ -59,25 +58,21 @@ spec:
             - {{ quote . }}
             {{- end }}
           env:
-            {{- if $reports }}
             {{- include "kindred.clientEnv" . | nindent 12 }}
             {{- include "kindred.caEnv" . | indent 12 }}
-            {{- else }}
-            {{- include "kindred.caEnv" . | default "[]" | nindent 12 }}
-            {{- end }}
           ports:
             - name: operations
               containerPort: 7481
           {{- include "kindred.probes" . | nindent 10 }}
           volumeMounts:
-            {{- if $reports }}{{ include "kindred.tlsMounts" . | nindent 12 }}{{ end }}
+            {{- include "kindred.tlsMounts" . | nindent 12 }}
             - name: probe
               mountPath: /etc/kindred/probe
               readOnly: true
             {{- include "kindred.caMount" . | indent 12 }}
             {{- include "kindred.items" $probe.extraVolumeMounts | indent 12 }}
       volumes:
-        {{- if $reports }}{{ include "kindred.tlsVolumes" (list . "probe") | nindent 8 }}{{ end }}
+        {{- include "kindred.tlsVolumes" (list . "probe") | nindent 8 }}
         - name: probe
           secret:
             secretName: {{ $probe.existingSecret | quote }}

@@ -6,7 +6,6 @@ use kindred_config::certificates::managed;
 use kindred_core::crypto::canonical::sha256;
 use kindred_core::id::hex;
 use kindred_tests::run_long_test;
-
 use serde_json::{Value, json};
 
 use super::machine::{Machine, enter_network};

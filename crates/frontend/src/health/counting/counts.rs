@@ -1,5 +1,6 @@
 //! One node's counts.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use kindred_core::env::Env;
@@ -54,6 +55,8 @@ pub(crate) struct Counts {
     counted: Mutex<RecentKeys<REPEAT_MS>>,
     /// By ticket, or by session for a handoff.
     awaited: Mutex<Deadlines<(Step, u128), Awaited>>,
+    /// The approvals that gateways have refused and that no scan has claimed yet, by account or address.
+    refused_approvals: Mutex<Deadlines<u32, u64>>,
     /// The sessions that have renewed a token here within [`REPEAT_MS`].
     renewed: Mutex<RecentKeys<REPEAT_MS>>,
     /// When each run of retryable errors outside a pairing began.
@@ -74,6 +77,7 @@ impl Counts {
             counted: Mutex::default(),
             renewed: Mutex::default(),
             awaited: Mutex::default(),
+            refused_approvals: Mutex::default(),
         }
     }
 
@@ -155,9 +159,30 @@ impl Counts {
     pub(crate) fn count_due(&self) {
         let now_ms = self.now_ms();
         while let Some((due_ms, (step, _), Awaited { pairing, result })) = { self.awaited.lock().take_due(now_ms) } {
-            let result = result.unwrap_or(StepResult::Lost(LossReason::NoAnswer));
-            pairing.iter().for_each(|pairing| self.record(due_ms, pairing, step, result));
+            let Some(pairing) = pairing else { continue };
+            let result = result.or_else(|| self.claim_refused_approval(&pairing.attempt));
+            self.record(due_ms, &pairing, step, result.unwrap_or(StepResult::Lost(LossReason::NoAnswer)));
         }
+        while self.refused_approvals.lock().take_due(now_ms).is_some() {}
+    }
+
+    /// A gateway knows the user of an approval that it refuses, but not the ticket.
+    pub(in crate::health) fn note_refused_approvals(&self, by_user: &BTreeMap<u32, u64>) {
+        let mut refused = self.refused_approvals.lock();
+        for (user, count) in by_user {
+            let count = refused.remove(user).unwrap_or_default().saturating_add(*count);
+            refused.insert(*user, self.now_ms() + ANSWER_DEADLINE_MS, count);
+        }
+    }
+
+    /// A refused approval is still an answer.
+    fn claim_refused_approval(&self, scan: &Attempt) -> Option<StepResult> {
+        let mut refused = self.refused_approvals.lock();
+        scan.sources().find_map(|user| {
+            let count = refused.get_mut(&user)?;
+            *count = count.checked_sub(1)?;
+            Some(StepResult::Succeeded(None))
+        })
     }
 
     /// Counts a step that is not part of a pairing.

@@ -120,6 +120,28 @@ async fn abandoned_and_declined_tickets_are_not_failures() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_approval_that_a_gateway_refuses_answers_only_its_own_users_scan() {
+    use kindred_wire::pb::status::v1 as pb;
+    let (cluster, mut phone) = Cluster::with_account("west").await;
+    let mut other = cluster.register("other", "west").await;
+    Companion::new(&cluster).await.scan(&cluster, &mut phone).await.unwrap();
+    Companion::new(&cluster).await.scan(&cluster, &mut other).await.unwrap();
+    let mut user_hashes = [phone.account.as_bytes(), b"no scan"].map(kindred_health::sources::of_account).to_vec();
+    user_hashes.sort_unstable();
+    let losses = vec![pb::Loss { reason: "GATEWAY_METHOD".into(), count: 2, user_hashes, ..Default::default() }];
+    let steps = vec![pb::StepCount { step: pb::Step::Approve.into(), losses, ..Default::default() }];
+    let report = Some(pb::GatewayReport { name: "gw".into(), batch: 1, ..Default::default() });
+    let groups = vec![pb::UserGroup { labels: String::new(), steps }];
+    let mut gateways = pb::gateways_client::GatewaysClient::new(cluster.channel("east"));
+    gateways.report_gateway(pb::ReportGatewayRequest { report, groups, ..Default::default() }).await.unwrap();
+    pass(&cluster, ANSWER_DEADLINE_MS).await;
+
+    let steps = steps::totals(&snapshot(&cluster).await.groups);
+    let counts = |step| steps.iter().find(|it| it.step == step).map(|it| (it.succeeded, it.lost()));
+    assert_eq!([Step::Answer, Step::Approve].map(counts), [Some((1, 1)), Some((0, 2))]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_device_over_its_own_rate_limit_is_declined() {
     let cluster = Cluster::start().await;
     let client = cluster.no_retry("north");

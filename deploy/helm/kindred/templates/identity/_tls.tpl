@@ -20,11 +20,6 @@
 {{- toJson $roles -}}
 {{- end }}
 
-{{/* Whether the probe has a certificate, with which it tells the nodes of its failures. */}}
-{{- define "kindred.probeReports" -}}
-{{ if and .Values.probe.enabled (or (ne .Values.tls.source "secrets") .Values.tls.secrets.probe) }}true{{ end }}
-{{- end }}
-
 {{/* The roles whose certificates the chart issues or requests, as JSON. */}}
 {{- define "kindred.issuedRoles" -}}
 {{ list "node" "gateway" "operator" (ternary "probe" "" .Values.probe.enabled) | compact | toJson }}
