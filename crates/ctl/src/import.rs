@@ -27,6 +27,8 @@ use super::legacy;
 
 /// Maximum number of refusals printed individually in table output.
 const PRINTED_REFUSALS_MAX: u64 = 20;
+/// A checkpoint costs two syncs, and the pages since the last one are safe to send again.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -116,7 +118,7 @@ pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result
     let result = send(client, args, reader, &mut progress, &bar, output).await;
     bar.finish_and_clear();
     print_summary(&progress, before, args, &preflight, started.elapsed(), output)?;
-    result?;
+    result.and(progress.save())?;
     match progress.refused.values().sum::<u64>() {
         0 => Ok(()),
         refused => Err(Exit::refused(format!("{refused} accounts were refused; all others were imported"))),
@@ -151,13 +153,14 @@ async fn send(
     });
     let mut work = futures::stream::iter(work).buffered(args.jobs.into());
     let mut last_report = Instant::now();
-    let mut unsaved_pages = 0;
+    let mut last_checkpoint = None;
+    let mut unfinished_pages = 0;
     while let Some(page) = work.next().await {
         let outcomes = match page? {
             Page::Sent(outcomes) => outcomes,
             Page::AwaitsPieces(page) => send_page(client, &args.home, &export_id, *page).await?,
         };
-        unsaved_pages += 1;
+        unfinished_pages += 1;
         // Staged pieces expire, so a resumed import sends all of an account's again. The account's own refusal reports
         // a piece that was refused.
         if outcomes.has_piece {
@@ -177,9 +180,13 @@ async fn send(
                 progress.count(&account, &outcome, bar, output)?;
             }
         }
-        progress.pages += std::mem::take(&mut unsaved_pages);
-        progress.save()?;
+        progress.pages += std::mem::take(&mut unfinished_pages);
         bar.set_position(progress.total());
+        if last_checkpoint.is_some_and(|saved: Instant| saved.elapsed() < CHECKPOINT_INTERVAL) {
+            continue;
+        }
+        progress.save()?;
+        last_checkpoint = Some(Instant::now());
         if bar.is_hidden() && last_report.elapsed() >= PROGRESS_INTERVAL {
             last_report = Instant::now();
             let refused: u64 = progress.refused.values().sum();

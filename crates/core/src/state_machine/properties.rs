@@ -284,10 +284,15 @@ impl Command {
         }
     }
 
-    /// Whether no command may follow this one in a log entry. These commands copy an account's device key index, and
-    /// the copy would hide a session that a later command of the same entry ends.
-    pub fn ends_entry(&self) -> bool {
-        matches!(self, Self::Install { .. } | Self::Move(MoveStep::Activate { .. }) | Self::Transfer(_))
+    /// Whether `next` may follow this command in a log entry. A command that copies an account's device key index would
+    /// hide a session that a later command of the same entry ends, and an import ends none.
+    pub fn may_precede(&self, next: &Self) -> bool {
+        match (self, next) {
+            // The weight of a bundle does not include its pieces.
+            (Self::Install { bundle, .. }, Self::Install { .. }) => bundle.pieces.is_none(),
+            (Self::Install { .. } | Self::Move(MoveStep::Activate { .. }) | Self::Transfer(_), _) => false,
+            _ => true,
+        }
     }
 }
 

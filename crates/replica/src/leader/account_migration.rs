@@ -84,7 +84,7 @@ pub(crate) async fn run(replica: Arc<Replica>, shards: Arc<dyn ShardData>) {
 type DueMigration = (u64, AccountId, u64);
 
 fn due_migrations(view: &dyn View, now_ms: u64, first: &mut u64) -> Result<Vec<DueMigration>, ReadError> {
-    let is_move = |effect: &Effect| matches!(effect, Effect::MoveHome { .. });
+    let is_move = |item: &OutboxItem| matches!(item.effect, Effect::MoveHome { .. });
     let is_due = |item: &OutboxItem| item.due_ms <= now_ms;
     let migrations = scan_outbox(view, first, is_move, is_due)?.into_iter().filter_map(|item| match item.effect {
         Effect::MoveHome { account, home_epoch } => Some((item.id, account, home_epoch)),

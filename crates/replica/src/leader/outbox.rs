@@ -38,7 +38,8 @@ const UNREACHABLE_BACKOFF: Duration = Duration::from_millis(500);
 struct Outbox {
     replica: Arc<Replica>,
     shards: Arc<dyn ShardData>,
-    /// The ids of the items that were delivered and are still in the outbox.
+    /// The ids of the items that were delivered and are not yet acknowledged. The lanes never read them again, so they
+    /// are kept across a loss of leadership.
     delivered: Mutex<BTreeSet<u64>>,
     has_delivered: Notify,
 }
@@ -105,14 +106,14 @@ impl Outbox {
         let replica = self.replica.as_ref();
         let shards = self.shards.as_ref();
         // Migrations have their own driver. The cluster version decides which lane takes a settlement.
-        let is_own = |effect: &Effect| match effect {
+        let is_own = |item: &OutboxItem| match item.effect {
+            _ if self.delivered.lock().contains(&item.id) => false,
             Effect::MoveHome { .. } => false,
             Effect::Settle { .. } => true,
             _ => !*is_deferred,
         };
         let is_wanted = |item: &OutboxItem| match &item.effect {
             effect if is_deferred_at_target(replica, effect) != *is_deferred => false,
-            _ if self.delivered.lock().contains(&item.id) => false,
             // These can be numerous during a region outage.
             Effect::RevokeStatusIndexes { .. } => {
                 route_effect(shards, item).is_some_and(|(shard, _)| !unreachable.contains_key(&shard))
@@ -160,10 +161,10 @@ impl Outbox {
                 self.has_delivered.notified().await;
                 continue;
             }
-            let is_acknowledged = propose(&self.replica, Command::AckEffects { effects: effects.clone() }).await;
-            if is_acknowledged || !self.replica.is_leader() {
-                // The next leader delivers unacknowledged effects again.
-                self.delivered.lock().retain(|id| effects.binary_search(id).is_err());
+            let command = Command::AckEffects { effects: effects.clone() };
+            if self.replica.is_leader() && propose(&self.replica, command).await {
+                let mut delivered = self.delivered.lock();
+                effects.iter().for_each(|id| _ = delivered.remove(id));
             } else {
                 tokio::time::sleep(UNREACHABLE_BACKOFF).await;
             }
@@ -171,13 +172,13 @@ impl Outbox {
     }
 }
 
-/// Returns the items that the caller wants now, among the effects that can ever be its own. `first` moves to the lowest
-/// of those, so that later scans skip the deletion markers of past effects, and the backlog of other callers. Reading
-/// that backlog for every new effect would take the processor from those who must deliver it.
+/// Returns the items that the caller wants now, among those that it can ever want. `first` moves to the lowest of
+/// those, so that later scans skip the deletion markers of past effects, the items that await their acknowledgement and
+/// the backlog of other callers. Reading these for every new effect would make a backlog's cost quadratic.
 pub(super) fn scan_outbox(
     view: &dyn View,
     first: &mut u64,
-    is_own: impl Fn(&Effect) -> bool,
+    is_own: impl Fn(&OutboxItem) -> bool,
     is_wanted: impl Fn(&OutboxItem) -> bool,
 ) -> Result<Vec<OutboxItem>, ReadError> {
     let mut wanted = Vec::new();
@@ -188,7 +189,7 @@ pub(super) fn scan_outbox(
         let mut items = view.outbox(from, EFFECTS_PER_SCAN_MAX)?;
         scanned += items.len();
         let next_page = items.get(EFFECTS_PER_SCAN_MAX - 1).map(|last| last.id + 1);
-        items.retain(|item| is_own(&item.effect));
+        items.retain(&is_own);
         lowest = lowest.or(items.first().map(|item| item.id));
         wanted.extend(items.into_iter().filter(&is_wanted));
         let Some(next_page) = next_page else {

@@ -33,7 +33,7 @@ pub enum Delay {
 /// Takes the commands of each entry from a shard's queue.
 pub(super) struct Batcher {
     queue: mpsc::Receiver<Proposal>,
-    /// Taken from the queue, and too large for the previous entry.
+    /// Taken from the queue, and did not fit in the previous entry.
     left_over: Option<Proposal>,
     /// Whether several callers shared the previous entry without lingering.
     was_shared: bool,
@@ -113,10 +113,11 @@ impl Batcher {
         let held = batch.len();
         let mut last = Some(last);
         batch.reserve((self.queue.len() + 1).min(ENTRY_COMMANDS_MAX));
-        while batch.len() < ENTRY_COMMANDS_MAX && !batch.last().is_some_and(|it| it.invocation.command.ends_entry()) {
+        while batch.len() < ENTRY_COMMANDS_MAX {
             let Some(next) = last.take().or_else(|| self.queue.try_recv().ok()) else { break };
             bytes += next.invocation.command.properties().weight;
-            if bytes > ENTRY_BYTES_MAX && !batch.is_empty() {
+            let fits = |last: &Proposal| last.invocation.command.may_precede(&next.invocation.command);
+            if batch.last().is_some_and(|last| bytes > ENTRY_BYTES_MAX || !fits(last)) {
                 self.left_over = Some(next);
                 break;
             }
@@ -221,7 +222,9 @@ mod tests {
             assert!(sender.try_send(proposal(command, Delay::None, 0)).is_ok());
         }
         let mut batcher = Batcher::new(queue);
-        let start = batcher.start().await.unwrap();
-        assert_eq!((batcher.finish(start).len(), batcher.queued()), (2, 1));
+        for commands in [2, 1] {
+            let start = batcher.start().await.unwrap();
+            assert_eq!(batcher.finish(start).len(), commands);
+        }
     }
 }

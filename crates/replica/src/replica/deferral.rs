@@ -1,5 +1,6 @@
 //! The commands that wait to share the shard's next entry instead of causing one.
 
+use kindred_core::limits::ACK_EFFECTS_MAX;
 use kindred_core::model::TicketOutcome;
 use kindred_core::outcome::Effect;
 use kindred_core::state::{Key, Record, View as _};
@@ -24,7 +25,8 @@ fn is_deferrable(replica: &Replica, command: &Command) -> bool {
     match command {
         // The scan that follows starts the entry. A handover waits for its last few tickets.
         Command::StoreTicket(_) => true,
-        Command::AckEffects { .. } => true,
+        // A full one is part of a backlog.
+        Command::AckEffects { effects } => effects.len() < ACK_EFFECTS_MAX,
         Command::Settle { ticket, outcome: TicketOutcome::Linked(_) } => {
             let found = replica.state.read(|view, _| view.get(&Key::Ticket(*ticket)));
             matches!(found, Ok(Some(Record::Ticket(ticket))) if ticket.awaited_regional_account().is_some())

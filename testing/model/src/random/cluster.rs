@@ -210,7 +210,9 @@ impl Cluster {
     fn flush(&mut self) -> Result<(), String> {
         let queued = std::mem::take(&mut self.queued);
         let entries = queued.iter().flat_map(|(shard, commands)| {
-            commands.split_inclusive(|it| it.command.ends_entry()).map(|commands| (*shard, commands.to_vec()))
+            commands
+                .chunk_by(|last, next| last.command.may_precede(&next.command))
+                .map(|commands| (*shard, commands.to_vec()))
         });
         for (shard, commands) in entries {
             self.log_index += 1;
