@@ -114,9 +114,10 @@ pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result
 async fn scan(client: &Client) -> anyhow::Result<Scan> {
     let bar = spinner("accounts");
     let mut scan = Scan::default();
-    let mut export = client.export_accounts(None);
+    let mut export = client.export_accounts(None).filtered(pb::export_accounts_request::Filter::Idle(true));
     while let Some(page) = export.next().await.rpc_context("scan accounts")? {
         scan.skipped += page.too_large.len();
+        scan.accounts += page.passed;
         for exported in page.accounts {
             scan.accounts += 1;
             let account = exported.account.clone();

@@ -11,6 +11,7 @@ use kindred_process::progress::spinner;
 use kindred_reports::records::{actor, json_list, session_device, tombstone_json};
 use kindred_wire::convert::bundle::decode_bundle;
 use kindred_wire::convert::{self, SESSION_EXPIRED, tombstone_reason_name};
+use kindred_wire::pb::admin::v1::export_accounts_request::Filter;
 use kindred_wire::pb::session::v1::{EndReason, Tombstone};
 use serde_json::json;
 
@@ -59,7 +60,7 @@ pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result
         let has_reason = args.reason.is_empty() || args.reason.iter().any(|name| name == tombstone_reason_name(it));
         has_reason && period.contains(&it.wall_ms)
     };
-    let mut scan = scan(client, is_wanted).await?;
+    let mut scan = scan(client, period.start, is_wanted).await?;
     scan.found.sort_by_key(|(_, tombstone)| tombstone.wall_ms);
     let Scan { found, by_reason, accounts, omitted, skipped } = &scan;
     if output == Output::Json {
@@ -90,10 +91,10 @@ pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result
     Ok(())
 }
 
-async fn scan(client: &Client, is_wanted: impl Fn(&Tombstone) -> bool) -> anyhow::Result<Scan> {
+async fn scan(client: &Client, since_ms: u64, is_wanted: impl Fn(&Tombstone) -> bool) -> anyhow::Result<Scan> {
     let bar = spinner("accounts");
     let mut scan = Scan::default();
-    let mut export = client.export_accounts(None);
+    let mut export = client.export_accounts(None).filtered(Filter::EndedSinceMs(since_ms));
     // The wanted tombstones of the pieces that precede an account with a long history.
     let mut in_pieces = Vec::new();
     while let Some(page) = export.next().await.rpc_context("scan accounts")? {
@@ -104,6 +105,7 @@ async fn scan(client: &Client, is_wanted: impl Fn(&Tombstone) -> bool) -> anyhow
             in_pieces.extend(piece.tombstones.into_iter().filter(|it| !it.stub && is_wanted(it)));
         }
         scan.skipped += page.too_large.len() as u64;
+        bar.inc(page.passed);
         for exported in page.accounts {
             bar.inc(1);
             let account = format_account(&exported.account);

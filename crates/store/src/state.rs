@@ -36,6 +36,10 @@ impl<'a> StateView<'a> {
     pub fn keys(&self, after: Option<&Key>, limit: usize) -> Result<Vec<Key>, ReadError> {
         let (first, to) = keys::state_range(self.shard, self.generation);
         let from = after.map_or(first, |key| [keys::state(self.shard, self.generation, key), vec![0]].concat());
+        self.keys_in((from, to), limit)
+    }
+
+    fn keys_in(&self, (from, to): KeyRange, limit: usize) -> Result<Vec<Key>, ReadError> {
         let pairs = self.read.scan(Column::State, &from, &to, limit).map_err(engine_error)?;
         pairs.iter().map(|(key, _)| Ok(keys::parse_state(key).map_err(decode_error)?.2)).collect()
     }
@@ -106,6 +110,11 @@ impl View for StateView<'_> {
             (_, Record::Account(account)) => Some(Arc::unwrap_or_clone(account)),
             _ => None,
         })
+    }
+
+    fn account_ids(&self, after: Option<&AccountId>, limit: usize) -> Result<Vec<AccountId>, ReadError> {
+        let keys = self.keys_in(keys::accounts_range(self.shard, self.generation, after), limit)?;
+        Ok(keys.into_iter().filter_map(|key| if let Key::Account(id) = key { Some(id) } else { None }).collect())
     }
 
     fn deletions(&self, after: Option<&AccountId>, limit: usize) -> Result<Vec<(AccountId, Deletion)>, ReadError> {

@@ -15,6 +15,7 @@ const EXPORT_BYTES_MAX: usize = 16 * 1024 * 1024;
 pub struct AccountExport {
     client: Client,
     after: Option<pb::Cursor>,
+    filter: Option<pb::export_accounts_request::Filter>,
     stream: Option<Streaming<pb::ExportAccountsReply>>,
     node: usize,
     failures: StreamFailures,
@@ -33,6 +34,7 @@ impl Client {
         AccountExport {
             client: self.clone(),
             after,
+            filter: None,
             stream: None,
             node: 0,
             failures: StreamFailures::default(),
@@ -64,6 +66,12 @@ impl Client {
 }
 
 impl AccountExport {
+    /// Lets the nodes leave out the accounts that `filter` does not name. The batches may still have some of them.
+    #[must_use]
+    pub fn filtered(self, filter: pb::export_accounts_request::Filter) -> Self {
+        Self { filter: Some(filter), ..self }
+    }
+
     /// Whether the batches so far have all deleted accounts. If not, the export is incomplete.
     pub fn includes_deleted(&self) -> bool {
         self.includes_deleted
@@ -77,7 +85,11 @@ impl AccountExport {
                 None => {
                     let (node, channel) = self.client.channel();
                     self.node = node;
-                    let request = pb::ExportAccountsRequest { after: self.after.clone(), accepts_pieces: true };
+                    let request = pb::ExportAccountsRequest {
+                        after: self.after.clone(),
+                        accepts_pieces: true,
+                        filter: self.filter,
+                    };
                     let admin = AdminClient::new(channel).max_decoding_message_size(EXPORT_BYTES_MAX);
                     match resend_if_unsent(|| async { admin.clone().export_accounts(request.clone()).await }).await {
                         Ok(reply) => {

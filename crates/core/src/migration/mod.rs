@@ -2,6 +2,7 @@
 
 pub mod account;
 pub mod bundle;
+pub mod export;
 pub mod history;
 pub mod slots;
 pub(crate) mod time_rebase;

@@ -360,6 +360,11 @@ pub trait View {
     /// Up to `limit` accounts in id order, starting after `after`.
     fn accounts(&self, after: Option<&AccountId>, limit: usize) -> Result<Vec<Account>, ReadError>;
 
+    /// The ids of [`Self::accounts`]. Implementations can override this to decode no account.
+    fn account_ids(&self, after: Option<&AccountId>, limit: usize) -> Result<Vec<AccountId>, ReadError> {
+        Ok(self.accounts(after, limit)?.into_iter().map(|account| account.id).collect())
+    }
+
     /// Up to `limit` deleted accounts in id order, starting after `after`.
     fn deletions(&self, after: Option<&AccountId>, limit: usize) -> Result<Vec<(AccountId, Deletion)>, ReadError>;
 

@@ -260,6 +260,10 @@ impl View for CachedView<'_> {
         self.stored.accounts(after, limit)
     }
 
+    fn account_ids(&self, after: Option<&AccountId>, limit: usize) -> Result<Vec<AccountId>, ReadError> {
+        self.stored.account_ids(after, limit)
+    }
+
     fn deletions(&self, after: Option<&AccountId>, limit: usize) -> Result<Vec<(AccountId, Deletion)>, ReadError> {
         self.stored.deletions(after, limit)
     }

@@ -5,7 +5,8 @@ use kindred_core::account::event_log::EventsFrom::{After, Since};
 use kindred_core::crypto::canonical::DeviceProof;
 use kindred_core::id::{AccountId, Digest, SessionId, Signature, TicketId};
 use kindred_core::limits::SESSIONS_PER_QUERY_MAX;
-use kindred_core::migration::bundle::{Bundle, ExportPage};
+use kindred_core::migration::bundle::Bundle;
+use kindred_core::migration::export::{ExportFilter, ExportPage};
 use kindred_core::model::RevocationBatch;
 use kindred_core::outcome::CommitResult;
 use kindred_core::reconcile::{ClientView, Differences, Set, StoredState, UnexpectedSession, Verdict};
@@ -41,7 +42,7 @@ oneof_codec! {
         Code(account),
         CodeIndex(account, digest) = CodeIndexQuery,
         UnboundCode(slot, digest) = UnboundCodeQuery,
-        Export(after) = ExportQuery,
+        Export(after, filter) = ExportQuery,
         ExportHead(account),
         History(account, after) = HistoryQuery,
         ListAccounts(selection),
@@ -112,7 +113,7 @@ struct_codec! {
         ticket, reference, reference_ttl_ms, ticket_ttl_ms, watch_secret, is_keyless: keyless
     }
     CodeAnswer = CodeAnswer { ticket, requester, age_ms, ttl_ms, state: standing }
-    ExportPage = ExportAnswer { bundles, deleted, too_large, moved, revoked, last }
+    ExportPage = ExportAnswer { bundles, deleted, too_large, moved, revoked, passed, last }
     (AccountId, u64) = RevokedId(account, wall_ms)
     Vec<Bundle> = DeletedAccounts(bundles)
     AccountSummary = ListedAccount { id, name, sessions, companions, is_locked, is_moving }
@@ -180,6 +181,13 @@ impl Codec<pb::ListAccountsAnswer> for AccountPage {
     fn from_proto(page: pb::ListAccountsAnswer, what: &'static str) -> Decoded<Self> {
         let next = Codec::from_proto(page.next.unwrap_or_default(), what)?;
         Ok(from_message!(ListAccountsAnswer, page, Self { accounts, next, owned }, accounts, owned))
+    }
+}
+
+oneof_codec! {
+    ExportFilter = export_query::Filter, "filter of an export" {
+        Idle,
+        EndedSince(wall_ms),
     }
 }
 

@@ -1,7 +1,8 @@
 //! Round-trip and golden tests for account bundles and reconcile messages.
 
 use kindred_core::id::{AccountId, ClaimId, Digest, RegionIndex, RequestId, SessionId, TicketId};
-use kindred_core::migration::bundle::{Bundle, ExportPage};
+use kindred_core::migration::bundle::Bundle;
+use kindred_core::migration::export::ExportPage;
 use kindred_core::model::{EndReason, Stub};
 use kindred_core::outcome::Outcome;
 use kindred_core::reconcile::{ClientView, Differences, Set, StoredState, UnexpectedSession, Verdict};
@@ -39,8 +40,8 @@ fn queries() -> Vec<Query> {
     let ann = samples::account_id();
     let view = |set| Query::Reconcile(ann.clone(), ClientView { set_version: 6, set });
     vec![
-        Query::Export(None),
-        Query::Export(Some(ann.clone())),
+        Query::Export(None, None),
+        Query::Export(Some(ann.clone()), None),
         view(Set::Digest(Digest([7; 32]))),
         view(Set::Sessions(vec![])),
         view(Set::Sessions(vec![(SessionId([8; 16]), 9), (SessionId([1; 16]), 0)])),
@@ -68,6 +69,7 @@ fn answers() -> Vec<Answer> {
             too_large: vec![named(b"bert")],
             moved: Vec::new(),
             revoked: Vec::new(),
+            passed: Vec::new(),
             last: Some(named(b"cleo")),
         })),
         Answer::Reconcile(None),

@@ -2,7 +2,8 @@
 
 use kindred_core::id::{ClaimId, Digest, RegionIndex, ShardId};
 use kindred_core::migration::account::MoveStep;
-use kindred_core::migration::bundle::{Bundle, ExportPage};
+use kindred_core::migration::bundle::Bundle;
+use kindred_core::migration::export::{ExportFilter, ExportPage};
 use kindred_core::model::Account;
 use kindred_core::state::{AccountPayload, HistoryPiece, Key, PieceSet, Record, Timer};
 use kindred_core::state_machine::command::Command;
@@ -57,9 +58,11 @@ fn round_trips_and_matches_golden_file() {
     let key = Key::StagedPiece(account_id(), SET.id, 2);
     let timer = Key::Timer(6, Timer::PieceRemoval(account_id(), SET.id, 2));
     let record = Record::StagedPiece(piece());
-    let queries = [Query::ExportHead(account_id()), Query::History(account_id(), Some(stub_key()))];
+    let [idle, ended] = [ExportFilter::Idle, ExportFilter::EndedSince(8)].map(|it| Query::Export(None, Some(it)));
+    let queries = [Query::ExportHead(account_id()), Query::History(account_id(), Some(stub_key())), idle, ended];
     let page = ExportPage { moved: vec![account_id()], revoked: vec![(account_id(), 7)], ..ExportPage::default() };
-    let answers = [Answer::History(piece()), Answer::Export(Box::new(page))];
+    let filtered = ExportPage { passed: vec![account_id()], ..ExportPage::default() };
+    let answers = [Answer::History(piece()), Answer::Export(Box::new(page)), Answer::Export(Box::new(filtered))];
     let mut golden = Golden::default();
     golden.add("key.piece", &keys::state(ShardId(7), 3, &key));
     golden.add("key.timer", &keys::state(ShardId(7), 3, &timer));

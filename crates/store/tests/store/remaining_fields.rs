@@ -13,7 +13,8 @@ use kindred_core::crypto::region_keys::{KeyStage, Purpose, RegionKey, RegionKeys
 use kindred_core::handoff::{Handoff, Report};
 use kindred_core::id::*;
 use kindred_core::linking::{Event, EventKind, Incident, Linking, LinkingStep, Rollout, RolloutState};
-use kindred_core::migration::bundle::{Bundle, ExportPage};
+use kindred_core::migration::bundle::Bundle;
+use kindred_core::migration::export::ExportPage;
 use kindred_core::model::*;
 use kindred_core::outcome::*;
 use kindred_core::reconcile::{Differences, StoredState, UnexpectedSession, Verdict};

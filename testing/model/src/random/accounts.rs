@@ -33,7 +33,7 @@ impl Cluster {
             let (other, _) = self.account()?;
             let memory = self.memory(other);
             let keys = TicketKeys::new(None, []);
-            let exported = answer(memory, &keys, Shard::of(memory).ok()?.time_ms, &Query::Export(None));
+            let exported = answer(memory, &keys, Shard::of(memory).ok()?.time_ms, &Query::Export(None, None));
             let Answer::Export(page) = exported.ok()? else { return None };
             let mut bundle = page.bundles.into_iter().choose(&mut self.rng)?;
             bundle.account.id = account;

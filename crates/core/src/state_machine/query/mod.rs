@@ -20,7 +20,7 @@ use crate::limits::{
     SESSIONS_PER_QUERY_MAX,
 };
 use crate::migration::account::redirect_for;
-use crate::migration::bundle::{ExportPage, export_head, export_page};
+use crate::migration::export::{ExportFilter, ExportPage, export_head, export_page};
 use crate::migration::history::read_for_export;
 use crate::model::{
     Account, Deletion, DirectoryEntry, DirectoryState, Method, Redirect, Requester, RevocationBatch, SetChange,
@@ -80,7 +80,7 @@ pub fn answer(view: &dyn View, keys: &TicketKeys, now_ms: u64, query: &Query) ->
             _ => record!(Ticket, view.get(&Key::Ticket(*ticket))?).and_then(|ticket| ticket.outcome_at(id)),
         }),
         Query::HasReply(id, request) => Answer::HasReply(view.get(&Key::AccountReply(id.clone(), *request))?.is_some()),
-        Query::Export(after) => Answer::Export(Box::new(export_page(view, after.as_ref(), now_ms)?)),
+        Query::Export(after, filter) => Answer::Export(Box::new(export_page(view, after.as_ref(), *filter, now_ms)?)),
         Query::ExportHead(id) => match export_head(view, id, now_ms)? {
             Some(page) => Answer::Export(Box::new(page)),
             None => Answer::Account(None),
@@ -279,7 +279,7 @@ pub enum Query {
     /// The ticket of a code that names no account. Returns [`Answer::CodeIndex`].
     UnboundCode(Slot, Digest),
     /// A page of accounts in id order, starting after the given id.
-    Export(Option<AccountId>),
+    Export(Option<AccountId>, Option<ExportFilter>),
     /// One live or deleted account without its history. Returns [`Answer::Export`], or [`Answer::Account`] if there is
     /// no such account. Needs cluster version 5.
     ExportHead(AccountId),

@@ -331,7 +331,7 @@ fn migration_keeps_the_remaining_time() {
 fn neither_an_import_nor_a_disaster_recovery_keeps_it() {
     let (f, recovery) = Fixture::started();
     assert_eq!(recovered::account(f.account(), false).account_recovery, None);
-    let Answer::Export(page) = f.shard.query(&Query::Export(None)) else { panic!() };
+    let Answer::Export(page) = f.shard.query(&Query::Export(None, None)) else { panic!() };
     let mut bundle: Bundle = page.bundles[0].clone();
     assert_eq!(bundle.account.account_recovery.replace(Box::new(recovery)), None);
     let mut other = Shard::default();
@@ -512,7 +512,7 @@ fn neither_an_import_nor_a_disaster_recovery_waives_the_wait() {
     let mut f = Fixture::new();
     f.sign_out_primary();
     assert!(!recovered::account(f.account(), false).awaits_primary);
-    let Answer::Export(mut page) = f.shard.query(&Query::Export(None)) else { panic!() };
+    let Answer::Export(mut page) = f.shard.query(&Query::Export(None, None)) else { panic!() };
     f.shard = Shard::default();
     let bundle = Box::new(page.bundles.remove(0));
     f.shard.by_operator(Command::Install { bundle, claim: claim(2), home: REGION }).unwrap();

@@ -4,6 +4,7 @@ use crate::support::*;
 use kindred_core::id::Digest;
 use kindred_core::limits;
 use kindred_core::migration::bundle::Bundle;
+use kindred_core::migration::export::ExportFilter;
 use kindred_core::model::{Actor, AuditKind, Role};
 use kindred_core::outcome::Effect;
 use kindred_core::state_machine::query::{SessionStatus, answer};
@@ -13,7 +14,7 @@ fn export_all(shard: &Shard) -> Vec<Bundle> {
     let mut all = Vec::new();
     let mut after = None;
     loop {
-        let Answer::Export(page) = shard.query(&Query::Export(after)) else {
+        let Answer::Export(page) = shard.query(&Query::Export(after, None)) else {
             panic!("expected an export page");
         };
         assert!(page.too_large.is_empty() && page.bundles.len() <= limits::EXPORT_ACCOUNTS_MAX);
@@ -319,7 +320,9 @@ fn oversized_account_does_not_block_the_export() {
             .records
             .insert(Key::Outcome(big.clone(), ticket), Record::Outcome(TicketOutcome::Linked(receipt)));
     }
-    let Answer::Export(page) = answer(&source.memory, &TICKET_KEYS, 0, &Query::Export(None)).unwrap() else { panic!() };
+    let Answer::Export(page) = answer(&source.memory, &TICKET_KEYS, 0, &Query::Export(None, None)).unwrap() else {
+        panic!()
+    };
     let ids: Vec<_> = page.bundles.iter().map(|b| b.account.id.clone()).collect();
     assert_eq!((ids, page.too_large, page.last), (vec![first, last.clone()], vec![big], Some(last)));
 }
@@ -495,7 +498,7 @@ fn delete(shard: &mut Shard, id: &AccountId) {
 }
 
 fn export_deleted(shard: &Shard) -> Vec<Bundle> {
-    let Answer::Export(page) = shard.query(&Query::Export(None)) else { panic!("expected an export page") };
+    let Answer::Export(page) = shard.query(&Query::Export(None, None)) else { panic!("expected an export page") };
     page.deleted.unwrap()
 }
 
@@ -534,7 +537,7 @@ fn pages_list_each_live_or_deleted_account_once() {
     }
     let mut listed = Vec::new();
     let mut after = None;
-    while let Answer::Export(page) = shard.query(&Query::Export(after))
+    while let Answer::Export(page) = shard.query(&Query::Export(after, None))
         && page.last.is_some()
     {
         listed.extend(page.bundles.into_iter().map(|bundle| (bundle.account.id, false)));
@@ -544,6 +547,47 @@ fn pages_list_each_live_or_deleted_account_once() {
     listed.sort();
     expected.sort();
     assert_eq!(listed, expected);
+}
+
+/// The accounts that a filtered export has, and the number that it passes over.
+fn export_filtered(shard: &Shard, filter: ExportFilter) -> (Vec<AccountId>, usize) {
+    let mut selected = Vec::new();
+    let mut passed = 0;
+    let mut after = None;
+    while let Answer::Export(page) = shard.query(&Query::Export(after, Some(filter)))
+        && page.last.is_some()
+    {
+        selected.extend(page.bundles.into_iter().map(|bundle| bundle.account.id).chain(page.too_large));
+        passed += page.passed.len();
+        after = page.last;
+    }
+    (selected, passed)
+}
+
+#[test]
+fn a_filter_selects_by_the_time_of_a_tombstone_and_passes_over_every_other_account_once() {
+    let mut shard = Shard::default();
+    shard.skip_checks();
+    let accounts: Vec<_> = (1..=30).map(|n| shard.registered(n)).collect();
+    let mut ended_ms = Vec::new();
+    for (number, (id, primary)) in (100..).zip([&accounts[3], &accounts[20]]) {
+        let tablet = shard.linked(id, primary, number);
+        ended_ms.push(ended(&shard.by_operator(unlink(id, tablet.id))).wall_ms);
+        shard.sleep(HOUR_MS);
+    }
+    let since = |wall_ms| export_filtered(&shard, ExportFilter::EndedSince(wall_ms));
+    assert_eq!(since(ended_ms[0]).1, 28);
+    assert_eq!(since(ended_ms[1]), (vec![accounts[20].0.clone()], 29));
+    assert_eq!(since(ended_ms[1] + 1), (Vec::new(), 30));
+    assert_eq!(export_filtered(&shard, ExportFilter::Idle), (Vec::new(), 30));
+}
+
+#[test]
+fn only_an_import_follows_an_import_in_its_entry() {
+    let bundle = Box::new(samples::Samples::new().bundle());
+    let install = Command::Install { claim: bundle.account.claim, home: bundle.account.home, bundle };
+    assert!(install.may_precede(&install) && Command::Tick.may_precede(&install));
+    assert!(!install.may_precede(&Command::Tick));
 }
 
 #[test]

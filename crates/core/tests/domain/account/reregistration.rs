@@ -218,7 +218,7 @@ fn counters_pass_those_of_an_account_that_a_disaster_recovery_lost() {
         [it.set_version, it.next_session_seq, it.auth_epoch, it.home_epoch, it.record_version]
     });
     assert_eq!(new, lost.map(|number| number + INCARNATION_NUMBERS));
-    let Answer::Export(page) = recovered.query(&Query::Export(None)) else { panic!("expected an export page") };
+    let Answer::Export(page) = recovered.query(&Query::Export(None, None)) else { panic!("expected an export page") };
     assert_eq!(page.bundles[0].check(), Ok(()));
 }
 
@@ -257,7 +257,7 @@ fn later_account_is_exported_with_the_old_stubs_and_can_be_succeeded_after_its_i
     let old_laptop = source.linked(&id, &old_primary, 2);
     let primary = source.reregistered(&id, 1);
     source.linked(&id, &primary, 2);
-    let Answer::Export(mut page) = source.query(&Query::Export(None)) else { panic!("expected an export page") };
+    let Answer::Export(mut page) = source.query(&Query::Export(None, None)) else { panic!("expected an export page") };
     assert_eq!((page.bundles.len(), page.deleted.take()), (1, Some(Vec::new())));
 
     let mut shard = Shard::default();

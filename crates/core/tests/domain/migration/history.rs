@@ -214,7 +214,7 @@ fn import_keeps_void_logins_the_latest_sign_out_the_lock_and_the_generation() {
     source.by_operator(Command::Lock { account: id.clone(), locked: true }).unwrap();
     source.sleep(TOMBSTONE_TTL_MS);
     source.tick(4);
-    let Answer::Export(mut page) = source.query(&Query::Export(None)) else { panic!("expected an export page") };
+    let Answer::Export(mut page) = source.query(&Query::Export(None, None)) else { panic!("expected an export page") };
     let bundle = page.bundles.remove(0);
     assert_eq!((bundle.tombstones.len(), bundle.required_version()), (0, ClusterVersion::WHOLE_ACCOUNTS));
 
@@ -255,7 +255,7 @@ fn export_finds_the_revocations_of_ids_without_an_account() {
     shard.by_operator(Command::RevokeAccess { account: named(5), end_companions: false, set_version: 0 }).unwrap();
     let mut revoked = Vec::new();
     let mut after = None;
-    while let Answer::Export(page) = shard.query(&Query::Export(after))
+    while let Answer::Export(page) = shard.query(&Query::Export(after, None))
         && page.last.is_some()
     {
         assert!(page.revoked.iter().all(|(_, wall_ms)| *wall_ms > 0));

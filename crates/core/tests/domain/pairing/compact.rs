@@ -320,7 +320,7 @@ fn every_reader_of_the_outcome_finds_it_in_the_ticket() {
         assert_eq!(shard.by_cluster(late), Ok(Outcome::Decided(linked.clone())));
     }
     assert_eq!(shard.query(&Query::Outcome(account(1), pairing.ticket)), Answer::Outcome(Some(linked)));
-    let Answer::Export(page) = shard.query(&Query::Export(None)) else { panic!("no export") };
+    let Answer::Export(page) = shard.query(&Query::Export(None, None)) else { panic!("no export") };
     assert_eq!(page.bundles[0].linked, [(pairing.ticket, receipt)]);
     assert_eq!(page.bundles[0].check(), Ok(()));
     assert_eq!(shard.count(|key| matches!(key, Key::Outcome(..))), 0);

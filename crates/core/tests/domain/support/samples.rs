@@ -1,6 +1,7 @@
 //! Sample records, produced by a real shard.
 
-use kindred_core::migration::bundle::{Bundle, ExportPage};
+use kindred_core::migration::bundle::Bundle;
+use kindred_core::migration::export::ExportPage;
 use kindred_core::model::SetChange;
 use kindred_core::outcome::IdempotencyRecord;
 use kindred_core::state::AccountPayload;
@@ -34,7 +35,9 @@ impl Samples {
     }
 
     pub fn page(&self) -> ExportPage {
-        let Answer::Export(page) = self.shard.query(&Query::Export(None)) else { panic!("expected an export page") };
+        let Answer::Export(page) = self.shard.query(&Query::Export(None, None)) else {
+            panic!("expected an export page")
+        };
         *page
     }
 

@@ -13,11 +13,13 @@ use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::crypto::canonical::sha256;
 use kindred_core::id::{AccountId, RegionIndex};
 use kindred_core::limits::{BUNDLE_BYTES_MAX, EXPORT_ACCOUNTS_MAX};
+use kindred_core::migration::export::ExportFilter;
 use kindred_core::state::{Key, PieceSet};
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::convert::bundle::{bundle, decode_cursor, history_piece};
 use kindred_wire::convert::raw;
 use kindred_wire::pb::admin::v1 as pb;
+use kindred_wire::pb::admin::v1::export_accounts_request::Filter;
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::Consistency;
 use kindred_wire::status::Failure;
@@ -31,6 +33,8 @@ use crate::routing::{MIGRATION_RETRY_MS, ShardRouter};
 
 /// How often an id is read while its account keeps migrating. The caller then resumes the export.
 const READS_MAX: usize = 4;
+/// The ids that one page covers, so that a filtered export shows its progress and can resume.
+const IDS_PER_PAGE_MAX: usize = 8_192;
 
 pub(super) type ExportStream = Pin<Box<dyn Stream<Item = Result<pb::ExportAccountsReply, Status>> + Send>>;
 
@@ -52,8 +56,12 @@ pub(super) fn start(
     if epoch < map.epoch || map.moving().is_some() || !map.leftovers.is_empty() {
         return Err(resharding_failure());
     }
+    let filter = request.filter.and_then(|filter| match filter {
+        Filter::Idle(is_set) => is_set.then_some(ExportFilter::Idle),
+        Filter::EndedSinceMs(wall_ms) => Some(ExportFilter::EndedSince(wall_ms)),
+    });
     let export = Export {
-        scan: Scan::new(router.clone(), &map, after.as_ref()),
+        scan: Scan::new(router.clone(), &map, after.as_ref(), filter),
         router: router.clone(),
         accounts,
         versions,
@@ -106,7 +114,10 @@ impl Export {
         }
         let mut page = pb::ExportAccountsReply::default();
         let mut bytes = 0;
-        for count in 0..EXPORT_ACCOUNTS_MAX {
+        for count in 0..IDS_PER_PAGE_MAX {
+            if count - page.passed as usize == EXPORT_ACCOUNTS_MAX {
+                break;
+            }
             let Some((id, found)) = self.next_id().await? else {
                 page.done = count == 0;
                 break;
@@ -132,6 +143,7 @@ impl Export {
                 Found::Revoked(wall_ms) => {
                     page.revoked_logins.push(pb::RevokedLogins { account: raw(id.as_bytes()), wall_ms });
                 }
+                Found::Passed => page.passed += 1,
                 Found::Moved | Found::Nothing => {}
             }
             self.after = Some(id);
@@ -139,7 +151,7 @@ impl Export {
         Ok(page)
     }
 
-    /// Returns [`Found::Moved`] only if the account exists nowhere.
+    /// Returns [`Found::Moved`] only if the account exists nowhere, or is deleted and a filter leaves it out.
     async fn next_id(&mut self) -> Result<Option<(AccountId, Found)>, Failure> {
         if let Some(held) = self.held.take() {
             return Ok(Some(held));
@@ -148,10 +160,11 @@ impl Export {
             let next = self.scan.next().await?;
             let Some((id, Found::Moved)) = &next else { return Ok(next) };
             // The destination was read before the account arrived. This query waits until a region serves it.
-            if self.query_home(id, Query::Account(id.clone())).await?.is_none() {
-                return Ok(next);
+            match self.query_home(id, Query::Account(id.clone())).await? {
+                None => return Ok(next),
+                Some((_, Answer::Deleted(_))) if self.scan.filter.is_some() => return Ok(next),
+                Some(_) => self.scan.rewind(self.after.as_ref()),
             }
-            self.scan.rewind(self.after.as_ref());
         }
         Err(Failure::new(Reason::AccountMoving).after(MIGRATION_RETRY_MS))
     }

@@ -10,7 +10,8 @@ use std::sync::Arc;
 use futures::future::try_join_all;
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::id::{AccountId, RegionIndex, ShardId};
-use kindred_core::migration::bundle::{Bundle, ExportPage};
+use kindred_core::migration::bundle::Bundle;
+use kindred_core::migration::export::{ExportFilter, ExportPage};
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::shards::Consistency;
 use kindred_wire::status::{Failure, WHY};
@@ -40,6 +41,8 @@ pub(super) enum Found {
     Revoked(u64),
     /// A forwarding record, or a fenced copy. The account may have changed in its new region.
     Moved,
+    /// A live account that the filter leaves out.
+    Passed,
     /// An account that does not fit in a bundle.
     TooLarge,
     Account(Box<Snapshot>),
@@ -52,8 +55,9 @@ impl Found {
             Self::Nothing => (0, 0, false, 0),
             Self::Revoked(wall_ms) => (1, *wall_ms, false, 0),
             Self::Moved => (2, 0, false, 0),
-            Self::TooLarge => (3, 0, false, 0),
-            Self::Account(it) => (4, it.bundle.account.set_version, it.is_deleted, it.bundle.account.home_epoch),
+            Self::Passed => (3, 0, false, 0),
+            Self::TooLarge => (4, 0, false, 0),
+            Self::Account(it) => (5, it.bundle.account.set_version, it.is_deleted, it.bundle.account.home_epoch),
         }
     }
 }
@@ -63,6 +67,7 @@ pub(super) struct Scan {
     router: Arc<ShardRouter>,
     /// The shard map epoch when the export began.
     pub(super) epoch: u64,
+    pub(super) filter: Option<ExportFilter>,
     shards: Vec<ShardScan>,
 }
 
@@ -77,7 +82,12 @@ struct ShardScan {
 }
 
 impl Scan {
-    pub(super) fn new(router: Arc<ShardRouter>, map: &ShardMap, after: Option<&AccountId>) -> Self {
+    pub(super) fn new(
+        router: Arc<ShardRouter>,
+        map: &ShardMap,
+        after: Option<&AccountId>,
+        filter: Option<ExportFilter>,
+    ) -> Self {
         let scan = |(shard, home): (ShardId, Option<RegionIndex>)| ShardScan {
             shard,
             home,
@@ -85,7 +95,8 @@ impl Scan {
             after: after.cloned(),
             is_done: false,
         };
-        Self { router, epoch: map.epoch, shards: map.shards().into_iter().map(scan).collect() }
+        let shards = map.shards().into_iter().filter(|(_, home)| home.is_some() || filter.is_none());
+        Self { router, epoch: map.epoch, filter, shards: shards.map(scan).collect() }
     }
 
     /// Discards the pages, so that the ids after `after` are read again.
@@ -101,7 +112,7 @@ impl Scan {
         let mut reads = Vec::new();
         for scan in &mut self.shards {
             if scan.found.is_empty() && !scan.is_done {
-                reads.push(scan.read_page(&self.router, self.epoch));
+                reads.push(scan.read_page(&self.router, self.epoch, self.filter));
             }
         }
         try_join_all(reads).await?;
@@ -114,18 +125,24 @@ impl Scan {
 }
 
 impl ShardScan {
-    async fn read_page(&mut self, router: &ShardRouter, epoch: u64) -> Result<(), Failure> {
-        let query = Query::Export(self.after.clone());
+    async fn read_page(
+        &mut self,
+        router: &ShardRouter,
+        epoch: u64,
+        filter: Option<ExportFilter>,
+    ) -> Result<(), Failure> {
+        let query = Query::Export(self.after.clone(), filter);
         let Answer::Export(page) = router.query(self.shard, query, Consistency::Linearizable).await?.answer else {
             return Err(unexpected());
         };
         if router.map_at(self.shard).await?.is_some_and(|map| map.epoch > epoch) {
             return Err(resharding_failure());
         }
-        let ExportPage { bundles, deleted, too_large, moved, revoked, last } = *page;
+        let ExportPage { bundles, deleted, too_large, moved, revoked, passed, last } = *page;
         self.found.extend(last.clone().map(|id| (id, Found::Nothing)));
         self.found.extend(revoked.into_iter().map(|(id, wall_ms)| (id, Found::Revoked(wall_ms))));
         self.found.extend(moved.into_iter().map(|id| (id, Found::Moved)));
+        self.found.extend(passed.into_iter().map(|id| (id, Found::Passed)));
         self.found.extend(too_large.into_iter().map(|id| (id, Found::TooLarge)));
         if let Some(home) = self.home {
             for snapshot in Snapshot::all(bundles, deleted, home) {

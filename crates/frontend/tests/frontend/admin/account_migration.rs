@@ -222,6 +222,23 @@ async fn export_has_a_migrating_account_once_and_never_its_outdated_copy() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_filtered_export_counts_a_migrated_account_once() {
+    use kindred_wire::pb::admin::v1::export_accounts_request::Filter;
+    let fixture = Fixture::new().await;
+    let operator = fixture.cluster.client(&[OPS]);
+    let exported_and_passed = async |since_ms| {
+        let mut export = operator.export_accounts(None).filtered(Filter::EndedSinceMs(since_ms));
+        let mut counts = (0, 0);
+        while let Some(page) = export.next().await.unwrap() {
+            counts = (counts.0 + page.accounts.len(), counts.1 + page.passed);
+        }
+        counts
+    };
+    fixture.migrate_to("east").await.unwrap();
+    assert_eq!([exported_and_passed(0).await, exported_and_passed(u64::MAX).await], [(1, 0), (0, 1)]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn watch_and_feed_continue_after_migration() {
     let fixture = Fixture::new().await;
     let known = fixture.account().await.set_version;

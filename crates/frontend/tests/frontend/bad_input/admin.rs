@@ -122,7 +122,11 @@ fn export(fixture: &Fixture, case: Case) -> pb::ExportAccountsRequest {
         Case::ForeignAccount => raw(b"nobody"),
         _ => raw(b"a"),
     };
-    pb::ExportAccountsRequest { after: Some(pb::Cursor { map_epoch: 0, shard, account }), accepts_pieces: true }
+    pb::ExportAccountsRequest {
+        after: Some(pb::Cursor { map_epoch: 0, shard, account }),
+        accepts_pieces: true,
+        filter: None,
+    }
 }
 
 fn import_deleted(fixture: &Fixture, case: Case) -> pb::ImportDeletedAccountsRequest {
