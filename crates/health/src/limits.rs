@@ -48,6 +48,8 @@ pub const SUCCESSES_MIN: u64 = 10;
 pub const ANSWER_DEADLINE_MS: u64 = 45_000;
 /// Time within which a history handoff must complete to count as a success.
 pub const HISTORY_DEADLINE_MS: u64 = 600_000;
+/// Time after which a silent handoff has stalled, unless its app chooses another.
+pub const STALL_MS: u64 = 120_000;
 /// Time within which linking a device with the same platform and name counts as a repeated link.
 pub const RELINK_MS: u64 = 86_400_000;
 /// Time for which an inferred fault must stay undetected before it ends, unless users succeed again.

@@ -7,16 +7,19 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use crate::diagnosis::is_users_error;
 use crate::facts::FactKind;
 use crate::faults::{Fault, FaultState, Severity};
-use crate::limits::SUCCESSES_MIN;
+use crate::limits::{LONG_INTERVAL_SECONDS, SUCCESSES_MIN};
 use crate::outcome::Outcome;
 use crate::snapshot::{Anomaly, Snapshot};
 use crate::steps::labels::{self, OTHER, UNKNOWN, common_platform};
-use crate::steps::{Journey, Step, Success, totals};
+use crate::steps::{Journey, Loss, Step, StepInterval, Success, totals};
 
 /// A success that is older says nothing about the present.
 const SUCCESS_AGE_MS_MAX: u64 = 120_000;
+/// Nor does one after this many of the usual gaps between successes.
+const GAPS_MAX: u64 = 6;
 /// Time after the start of a fact in which the attempts that were under way can still succeed.
 const IN_FLIGHT_MS: u64 = 15_000;
 const RESOLVED_SHOWN_MS: u64 = 900_000;
@@ -143,16 +146,35 @@ fn judge(window: &Snapshot, faults: &[Fault], journey: Journey) -> JourneyState 
         })
     });
     states.max().unwrap_or_else(|| {
-        let is_recent = window.taken_at_ms.saturating_sub(window.last_success_ms(journey.goal())) < SUCCESS_AGE_MS_MAX;
         // A rate that has always been bad opens no fault. The losses of a fault that has ended are not the present's.
         let start_ms = window.taken_at_ms.saturating_sub(1_000 * u64::from(window.window_seconds));
         let had_fault = faults.iter().any(|it| it.last_seen_ms >= start_ms && it.journeys.contains(&journey));
         let is_usual = had_fault || Success::new(window).share(journey, &totals(&window.groups)) >= Some(0.5);
 
-        let works =
-            is_recent && is_usual && !lacks_gateway(faults) && window.succeeded(journey.goal()) >= SUCCESSES_MIN;
+        let works = is_succeeding(window, journey) && is_usual && !lacks_gateway(faults);
         if works { JourneyState::Operational } else { JourneyState::Unknown }
     })
+}
+
+/// Whether enough users have completed the journey, nobody has failed since the last, and that was as lately as the
+/// pace of the others suggests.
+fn is_succeeding(window: &Snapshot, journey: Journey) -> bool {
+    let succeeded = window.succeeded(journey.goal());
+    let last_ms = window.last_success_ms(journey.goal());
+    let age_ms = window.taken_at_ms.saturating_sub(last_ms);
+    let has_success = |it: &&StepInterval| it.steps.iter().any(|it| it.step == journey.goal() && it.succeeded > 0);
+    let first = window.step_series.iter().find(has_success);
+    let first_seconds = first.map_or(window.window_seconds, |it| it.age_seconds.saturating_add(LONG_INTERVAL_SECONDS));
+    let gap_ms = (1_000 * u64::from(first_seconds)).saturating_sub(age_ms) / succeeded.max(1);
+    // These steps lose users in a healthy service too.
+    let steps = journey.steps().iter().filter(|it| !matches!(it, Step::Answer | Step::HistoryStart | Step::StayLinked));
+    let mut losses = steps.flat_map(|step| window.counts(*step)).flat_map(|count| &count.losses);
+    let is_news = |it: &Loss| it.last_ms > last_ms && it.declined < it.count && !is_users_error(&it.reason);
+    let age_ms_max = match losses.any(is_news) {
+        true => IN_FLIGHT_MS,
+        false => (GAPS_MAX * gap_ms).clamp(2 * IN_FLIGHT_MS, SUCCESS_AGE_MS_MAX),
+    };
+    succeeded >= SUCCESSES_MIN && age_ms < age_ms_max
 }
 
 /// Nobody counts the users of a gateway that is cut off.

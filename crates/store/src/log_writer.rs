@@ -12,8 +12,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use crate::engine::{Batch, Durability, Engine, Error, Write};
 
@@ -122,6 +124,11 @@ impl LogWriter {
         async { receiver.await.unwrap_or_else(|_| Err(stopped())) }
     }
 
+    /// How long the write in progress has taken so far; zero without one.
+    pub fn write_time(&self) -> Duration {
+        self.counters.writing_since.lock().map(|since| since.elapsed()).unwrap_or_default()
+    }
+
     pub fn stats(&self) -> Stats {
         Stats {
             syncs: self.counters.syncs.load(Ordering::Relaxed),
@@ -143,6 +150,8 @@ struct Counters {
     syncs: AtomicU64,
     batches: AtomicU64,
     bytes: AtomicU64,
+    /// The start of the write in progress.
+    writing_since: Mutex<Option<Instant>>,
 }
 
 struct Worker {
@@ -198,7 +207,9 @@ impl Worker {
         }
         let durability = Durability::Synced;
         kindred_core::mutant!(let durability = crate::mutants::skip_sync(durability));
+        *self.counters.writing_since.lock() = Some(Instant::now());
         let result = self.engine.commit(batch, durability);
+        *self.counters.writing_since.lock() = None;
         match &result {
             // A full disk is not fatal: nothing was applied, and a smaller write may fit.
             Ok(()) | Err(Error::Full) => {}

@@ -113,6 +113,8 @@ pub struct LocalView {
     pub nodes: BTreeMap<String, NodeInfo>,
     /// The members of each shard. Their lag is unknown, and those on connected nodes count as reachable.
     pub members: BTreeMap<ShardId, Vec<Member>>,
+    /// How long this node's write to its log has been in progress.
+    pub log_write_time: std::time::Duration,
 }
 
 /// Commands and queries for every shard of the cluster, from one node. A request for a slot that has migrated is

@@ -59,8 +59,8 @@ impl pb::account_recovery_server::AccountRecovery for AccountRecoveryService {
         let login = ReportedLogin::of(request.metadata())?;
         let (metadata, _, request) = request.into_parts();
         let call = SessionCall::new(&self.monitor, &metadata, request.proof.as_ref());
-        let call = call.of_device(request.device.as_ref(), &[]);
-        reply(call.count_sign_in(self.start(request, &login).await).map_err(explain_old_login))
+        let call = call.sign_in(request.device.as_ref(), &[]);
+        reply(call.finish(self.start(request, &login).await).map_err(explain_old_login))
     }
 
     async fn complete_recovery(

@@ -82,11 +82,14 @@ impl pb::logins_server::Logins for LoginsService {
         let (metadata, _, request) = request.into_parts();
         let login = ReportedLogin::of(&metadata)?;
         let call = SessionCall::new(&self.monitor, &metadata, request.proof.as_ref());
-        let call = call.of_device(request.device.as_ref(), &[]);
+        let call = call.sign_in(request.device.as_ref(), &[]);
         let result = match self.add_companion(request, &login).await {
             // The device goes on to open a ticket or to become the primary, and is counted there.
-            Err(failure) if matches!(failure.reason, Reason::StepUpRequired | Reason::AccountNotFound) => Err(failure),
-            result => call.count_sign_in(result),
+            Err(failure) if matches!(failure.reason, Reason::StepUpRequired | Reason::AccountNotFound) => {
+                call.discard();
+                Err(failure)
+            }
+            result => call.finish(result),
         };
         reply(result.map_err(explain))
     }

@@ -62,8 +62,8 @@ impl pb::account_server::Account for AccountService {
         let login = ReportedLogin::of(request.metadata())?;
         let (metadata, _, request) = request.into_parts();
         let call = SessionCall::new(&self.monitor, &metadata, request.proof.as_ref());
-        let call = call.of_device(request.device.as_ref(), &request.account);
-        reply(call.count_sign_in(self.registrar.register(request, &login).await).map_err(explain_old_login))
+        let call = call.sign_in(request.device.as_ref(), &request.account);
+        reply(call.finish(self.registrar.register(request, &login).await).map_err(explain_old_login))
     }
 
     async fn get_account(

@@ -1,12 +1,16 @@
 //! What this node knows to be wrong with itself and its peers.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::id::{RegionIndex, ShardId};
 use kindred_core::limits::ARCHIVE_LAG_MS_MAX;
 use kindred_health::facts::{Fact, FactKind};
+use kindred_health::steps::Journey;
 use kindred_wire::shards::Shards;
+
+const WRITE_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// `None` until this node belongs to a cluster.
 pub(crate) fn observe(shards: &dyn Shards) -> Option<Vec<Fact>> {
@@ -33,13 +37,18 @@ pub(crate) fn observe(shards: &dyn Shards) -> Option<Vec<Fact>> {
         let full = of_shards(&map, own_fact(FactKind::DiskFull, ""), |shard, _| shards.is_leader(shard));
         facts.push(full.unwrap_or_else(|| own_fact(FactKind::DiskLow, "")));
     }
+    if view.log_write_time >= WRITE_TIME_MAX {
+        let stalled = Fact { lasted_ms: view.log_write_time.as_millis() as u64, ..own_fact(FactKind::DiskStalled, "") };
+        let as_leader = of_shards(&map, stalled.clone(), |shard, _| shards.is_leader(shard));
+        facts.push(as_leader.unwrap_or(Fact { kind: FactKind::FollowerDiskStalled, journeys: Vec::new(), ..stalled }));
+    }
     if own.has_wrong_keys {
         facts.push(own_fact(FactKind::KeyRefused, ""));
     } else if shards.cluster().is_none() {
-        facts.push(own_fact(
-            FactKind::NodeRefused,
-            "its settings differ from the cluster's, or its region is not ready",
-        ));
+        let refused =
+            own_fact(FactKind::NodeRefused, "its settings differ from the cluster's, or its region is not ready");
+        let is_alone = view.registry.nodes.len() == 1;
+        facts.push(if is_alone { Fact { journeys: Journey::ALL.into(), total_at: 1, ..refused } } else { refused });
     }
     if own.archive.lag_ms > ARCHIVE_LAG_MS_MAX && !own.archive.problem.is_empty() {
         facts.push(own_fact(FactKind::ArchiveLagging, &own.archive.problem));

@@ -82,12 +82,13 @@ impl Counts {
         }
     }
 
-    /// Without a step, the refusal is only in the totals.
-    pub(crate) fn refusal(&self, user: User<'_>, step: Option<Step>, refused: &Refused) {
+    /// Returns whether the refusal is a loss. Without a step, it is only in the totals.
+    pub(crate) fn refusal(&self, user: User<'_>, step: Option<Step>, refused: &Refused) -> bool {
         let is_loss = self.totals.lock().entry(refused.reason).or_default().add(refused, self.env.clock.monotonic_ms());
         if let Some(step) = step.filter(|_| is_loss) {
             self.record(user, step, StepResult::Lost(LossReason::Gateway(refused.reason)));
         }
+        is_loss
     }
 
     /// Like [`Self::refusal`], before any request has been read.

@@ -8,6 +8,6 @@ mod settings;
 mod user;
 
 pub(crate) use self::counts::Counts;
-pub(crate) use self::facts::AcceptFailure;
+pub(crate) use self::facts::Sightings;
 pub(crate) use self::refused::Refused;
 pub(crate) use self::user::{User, client_app, client_labels, step_of};

@@ -60,14 +60,13 @@ pub(crate) fn client_labels(headers: &HeaderMap) -> ClientLabels {
 pub(crate) fn step_of(path: &str, headers: &HeaderMap) -> Option<Step> {
     let method = methods::find(&path[path.rfind("/kindred.")?..], &[])?;
     Some(match method.name().split_once('/')? {
-        ("Status" | "Keys", _) => return None,
+        // A client that gets no nonce still makes its call, which says more about the step.
+        ("Status" | "Keys" | "Nonces", _) => return None,
         ("AccountRecovery", _) | (_, "Register" | "Join") => Step::SignIn,
         (_, "ScanTicket") => Step::Scan,
         (_, "ApproveTicket" | "DenyTicket") => Step::Approve,
-        ("Nonces", _) | (_, "GetCluster") if client_app(headers).is_some_and(|app| is_phone(&app.platform)) => {
-            Step::SignIn
-        }
-        ("Pairing" | "Nonces", _) | (_, "GetCluster") => Step::Open,
+        (_, "GetCluster") if client_app(headers).is_some_and(|app| is_phone(&app.platform)) => Step::SignIn,
+        ("Pairing", _) | (_, "GetCluster") => Step::Open,
         ("Handoff", _) => Step::History,
         _ => Step::Connect,
     })
@@ -86,6 +85,7 @@ mod tests {
         assert_eq!(step("/kindred.account.v1.Logins/Join", "web/1"), Step::SignIn);
         let first = ["android/1", "web/1"].map(|app| step("/kindred.account.v1.Account/GetCluster", app));
         assert_eq!(first, [Step::SignIn, Step::Open]);
+        assert_eq!(step_of("/kindred.session.v1.Nonces/GetNonce", &HeaderMap::new()), None);
     }
 
     #[test]

@@ -143,6 +143,9 @@ impl Call {
         std::mem::forget(unanswered);
         if let Some(refused) = result.as_ref().err().and_then(Refused::of) {
             self.count(refused);
+        } else if result.as_ref().is_err_and(|it| Reason::of(it) == Some(Reason::ShardUnavailable)) {
+            // A node that serves nobody counts nobody.
+            drop(Unanswered(&self));
         } else if result.is_ok() && self.method.kind == Kind::Write {
             self.state.counts.duration(self.user(), step_of(self.method.path, &self.headers), started.elapsed());
         }

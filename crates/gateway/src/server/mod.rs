@@ -9,6 +9,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use kindred_health::facts::FactKind;
 use kindred_health::steps::Step;
 use kindred_http::budget::Claim;
 use kindred_wire::accept::{Accept, accept_until};
@@ -38,7 +39,11 @@ impl Accept for LoggingListener {
         let accepted = self.listener.accept().await;
         let was_failing = std::mem::replace(&mut self.is_failing, accepted.is_err());
         if let Err(error) = &accepted {
-            self.state.accept_failure.record(self.state.env.clock.monotonic_ms(), error.to_string());
+            self.state.sightings.record(
+                FactKind::GatewayNotAccepting,
+                self.state.env.clock.monotonic_ms(),
+                error.to_string(),
+            );
             if !was_failing {
                 tracing::warn!(%error, "cannot accept connections; check the limit on open files");
             }
@@ -62,7 +67,11 @@ pub(crate) async fn run(
             Ok((permit, claim)) => _ = connections.spawn(server.clone().serve(stream, peer, permit, claim)),
             Err(exceeded) => {
                 if exceeded == Exceeded::Total {
-                    state.accept_failure.record(state.env.clock.monotonic_ms(), "it is at its limit".to_owned());
+                    state.sightings.record(
+                        FactKind::GatewayNotAccepting,
+                        state.env.clock.monotonic_ms(),
+                        "it is at its limit".to_owned(),
+                    );
                 }
                 state.counts.connection_refusal(peer.address, Some(Step::Open), &exceeded.refused());
             }

@@ -11,7 +11,7 @@ mod wording;
 use crate::analysis::{ALL, Analysis};
 use crate::diagnosis::is_server_error;
 use crate::faults::{Difference, Severity};
-use crate::limits::{ANSWER_DEADLINE_MS, SHORT_INTERVAL_SECONDS};
+use crate::limits::{ANSWER_DEADLINE_MS, SHORT_INTERVAL_SECONDS, STALL_MS};
 use crate::snapshot::Anomaly;
 use crate::steps::labels::APPROVER_PREFIX;
 use crate::steps::{GatewayRefusal, Labels, Loss, LossReason, Step};
@@ -66,8 +66,7 @@ pub(crate) fn find(windows: &[&Analysis], is_explained: impl Fn(&Finding) -> boo
             findings.extend(unscanned::find(&window.snapshot));
         }
         for mut finding in findings {
-            let lag_ms = if finding.anomaly.step == Step::Answer { ANSWER_DEADLINE_MS } else { 0 };
-            finding.losses.first_ms = finding.losses.first_ms.saturating_sub(lag_ms);
+            finding.losses.first_ms = finding.losses.first_ms.saturating_sub(finding.anomaly.delay_ms());
             finding.window_seconds = window_seconds;
             finding.anomaly.window_seconds = window_seconds;
             finding.anomaly.first_seen_ms = window.snapshot.taken_at_ms;
@@ -132,6 +131,16 @@ impl Anomaly {
 
     pub(crate) fn is_named(&self) -> bool {
         self.dimension != ALL
+    }
+
+    /// The time for which its users have waited in silence when they are counted as lost, with the default timeouts.
+    pub(crate) fn delay_ms(&self) -> u64 {
+        use LossReason::{CompanionStalled, NoProgress, SourceStalled};
+        match (self.step, LossReason::from_name(&self.reason)) {
+            (Step::Answer, _) => ANSWER_DEADLINE_MS,
+            (_, Some(SourceStalled | CompanionStalled | NoProgress)) => STALL_MS,
+            _ => 0,
+        }
     }
 
     /// Whether a server has turned these users away, whatever else they have in common.

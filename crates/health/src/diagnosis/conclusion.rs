@@ -50,9 +50,7 @@ impl Conclusion {
         let first = match kind {
             ErrorKind::SignedOut => "This device's session has ended, but linking it again may not work yet.",
             ErrorKind::Storage => "This device cannot use its storage. Allow the app to store data.",
-            ErrorKind::Duplicate | ErrorKind::DeviceLimit | ErrorKind::AddressLimit | ErrorKind::Slip => {
-                local.message.trim_end_matches(KEEP)
-            }
+            ErrorKind::Duplicate | ErrorKind::DeviceLimit | ErrorKind::Slip => local.message.trim_end_matches(KEEP),
             _ if local.cause == Cause::LocalClock => local.message.trim_end_matches(KEEP),
             _ => return self,
         };
@@ -215,6 +213,9 @@ impl Conclusion {
             // The server has answered, so the network works.
             (_, ErrorKind::Slip | ErrorKind::Expired) => &[],
             (Cause::LocalState | Cause::Unknown, ErrorKind::Proof | ErrorKind::State | ErrorKind::Refused) => {
+                &[Refresh]
+            }
+            (Cause::Unknown, _) if report.is_timeout() && matches!(report.stage, Stage::Approve | Stage::History) => {
                 &[Refresh]
             }
             (Cause::LocalState | Cause::Unknown, ErrorKind::Storage) => &[Refresh, OtherBrowser],

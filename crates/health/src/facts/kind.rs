@@ -71,6 +71,12 @@ kinds! {
     DiskFull "disk_full", Any, Critical, &[Linking, SigningIn],
         "The node {} refuses writes, because its disk is almost full",
         "Free space or enlarge the volume, until 320 MiB are free.";
+    DiskStalled "disk_stalled", Any, Critical, &[Linking, SigningIn],
+        "The disk of the node {} does not complete a write",
+        "Check that disk, its volume and the kernel's log.";
+    NodeRefused "node_refused", Any, Notice, &[],
+        "The node {} serves no users",
+        "Read its log, or its /readyz.";
     LeaderLacksKeys "leader_lacks_keys", Any, Critical, &[Linking],
         "The node {} leads a shard without its region's keys",
         "Start a voter that has the region's key, or give it to this one; see docs/how-to/rotate-keys.md.";
@@ -84,8 +90,11 @@ kinds! {
         "The public certificate of the gateway {} has expired",
         "Renew it. The gateway reloads the files by itself.";
     GatewayCutOff "gateway_cut_off", Any, Warning, ALL,
-        "The gateway {} gets no answer from any node in time",
-        "Check that the nodes run, and the network and the certificates between them and the gateway.";
+        "The gateway {} finds no node that serves it in time",
+        "Check that the nodes are ready, and the network and the certificates between them and the gateway.";
+    GatewayLimitsProxy "gateway_limits_proxy", Any, Warning, &[Linking, SigningIn],
+        "The gateway {} takes all users of a proxy for one address, and limits their rate",
+        "Make the proxy send X-Forwarded-For, and list it in --trusted-proxy.";
     NoGateway "no_gateway", AnyUnlessUsersSucceed, Critical, ALL,
         "No public gateway is running or can reach the nodes",
         "Start a gateway, or check its log and its route to the nodes.";
@@ -101,15 +110,15 @@ kinds! {
     NodeDown "node_down", MostNodes, Notice, &[],
         "The node {} is down or cut off",
         "Start it, or read its log. `kindred ctl status` says whether the cluster survives another failure.";
-    NodeRefused "node_refused", Any, Notice, &[],
-        "The node {} serves no users",
-        "Read its log, or its /readyz.";
     KeyRefused "key_refused", Any, Notice, &[],
         "The key-encryption key of the node {} does not fit the cluster's",
         "Give it the same key file and order of regions as the others; see docs/how-to/rotate-keys.md.";
     DiskLow "disk_low", Any, Notice, &[],
         "The node {} is short of disk space, and leads no shard",
         "Free space or enlarge the volume, until 320 MiB are free.";
+    FollowerDiskStalled "follower_disk_stalled", Any, Notice, &[],
+        "The disk of the node {}, which leads no shard, does not complete a write",
+        "Check that disk, its volume and the kernel's log.";
     LoginKeysStale "login_keys_stale", Any, Notice, &[],
         "The gateway {} cannot refresh the keys that verify logins",
         "Check that it can reach the identity provider. It uses the keys that it has for up to a day.";

@@ -113,6 +113,11 @@ impl Fault {
         (Reverse(self.severity), is_probe, !self.is_fact(), self.kind(), Reverse(self.users))
     }
 
+    /// When the last of its users so far began to fail.
+    pub fn affected_until_ms(&self) -> u64 {
+        self.last_loss_ms.saturating_sub(self.symptoms.first().map_or(0, Anomaly::delay_ms)).max(self.started_ms)
+    }
+
     /// The step of its cause.
     pub fn step(&self) -> Step {
         self.symptoms.first().map(|cause| cause.step).unwrap_or_default()

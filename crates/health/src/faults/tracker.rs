@@ -22,6 +22,8 @@ const RECOVERING_GAPS: u64 = 6;
 const RECOVERY_GAIN_MIN: f64 = 6.0;
 /// Time without a loss after which such a fault has ended.
 const RESOLVED_MS: u64 = 60_000;
+/// The share of its group from which the end of a fault shows before its last losses are counted.
+const LARGE_FAULT_SHARE: f64 = 0.3;
 const ENDED_KEPT_MS: u64 = 1_000 * WINDOW_SECONDS_MAX as u64;
 
 /// Applies the anomalies in the present's `windows` to the records, and returns them. Those that `facts` or earlier
@@ -50,6 +52,9 @@ pub fn update(faults: &mut Vec<Fault>, facts: &[Fault], windows: &[&Analysis], n
             let last_ms = if finding.losses.last_ms == 0 { now_ms } else { finding.losses.last_ms };
             fault.state = if last_ms > fault.last_loss_ms { FaultState::Active } else { fault.state };
             fault.last_loss_ms = fault.last_loss_ms.max(last_ms).min(now_ms);
+        } else if is_recent && finding.anomaly.delay_ms() > ANSWER_DEADLINE_MS {
+            // Most of its users are counted only after the recovery has shown.
+            fault.last_loss_ms = fault.last_loss_ms.max(finding.losses.last_ms).min(now_ms);
         }
         add_finding(fault, finding, now_ms);
     }
@@ -69,7 +74,7 @@ fn is_echo(fault: &Fault, finding: &Finding, now_ms: u64) -> bool {
     // A silence is counted at its deadline, and a refusal after its retries.
     let is_silence = matches!(new.step, Step::Answer | Step::HistoryStart | Step::History);
     let late_ms = match (fault.is_fact(), is_silence) {
-        (true, true) => RETRY_GRACE_MS + ANSWER_DEADLINE_MS,
+        (true, true) => RETRY_GRACE_MS + ANSWER_DEADLINE_MS.max(new.delay_ms()),
         (true, false) => 2 * RETRY_GRACE_MS,
         (false, true) => ANSWER_DEADLINE_MS,
         (false, false) => 0,
@@ -241,17 +246,34 @@ fn recovery_gains(fault: &Fault, windows: &[&Analysis]) -> impl Iterator<Item = 
         let group = window.names.key(&cause.labels);
         let counts = |step| window.rows(step).filter(|(key, _)| group.contains(key)).map(|(_, count)| count);
         let losses = counts(cause.step).flat_map(|it| &it.losses).filter(|it| it.reason == cause.reason);
-        let lost = sum(losses.map(|it| it.users())) as f64;
         let [usual, faulty] =
             [cause.expected, cause.count].map(|count| (count as f64 / cause.total as f64).clamp(0.001, 0.999));
-        // Answers count at their deadline, and approvals at once. The late losses then only show how many users come.
-        let (step, gain_per_loss) = match cause.step {
-            Step::Answer if faulty >= 0.9 => (Step::Approve, usual / faulty - 1.0),
-            step => (step, libm::log(usual / faulty)),
+        let succeeded = |step| sum(counts(step).map(|it| it.succeeded)) as f64;
+        // Silences are counted late, so the users who have begun and not finished stand in for them. That is too rough
+        // for a small fault, and chance alone leaves some unfinished.
+        let (lost, succeeded) = if cause.delay_ms() > 0 && faulty >= LARGE_FAULT_SHARE {
+            let [begun, finished] = around_silence(cause.step).map(succeeded);
+            ((begun - finished - libm::sqrt(begun)).max(0.0), finished)
+        } else {
+            (sum(losses.map(|it| it.users())) as f64, succeeded(cause.step))
         };
-        let succeeded = sum(counts(step).map(|it| it.succeeded)) as f64;
-        (lost + succeeded > 0.0).then(|| lost * gain_per_loss + succeeded * libm::log((1.0 - usual) / (1.0 - faulty)))
+        let gain = lost * libm::log(usual / faulty) + succeeded * libm::log((1.0 - usual) / (1.0 - faulty));
+        (lost + succeeded > 0.0).then_some(gain)
     })
+}
+
+/// The steps whose successes come just before the wait of `step`, and at its end.
+fn around_silence(step: Step) -> [Step; 2] {
+    if step == Step::Answer { [Step::Scan, Step::Approve] } else { [Step::Link, Step::History] }
+}
+
+/// The latest time at which a user can have met the fault. A silence cannot begin after the group's last attempt.
+fn last_exposure_ms(fault: &Fault, window: &Analysis) -> Option<u64> {
+    let cause = fault.symptoms.first().filter(|cause| cause.delay_ms() > 0)?;
+    let group = window.names.key(&cause.labels);
+    let begun = window.rows(around_silence(cause.step)[0]).filter(|(key, _)| group.contains(key));
+    let last_ms = begun.map(|(_, count)| count.last_success_ms).max()?;
+    Some(last_ms.clamp(fault.affected_until_ms().min(fault.last_loss_ms), fault.last_loss_ms))
 }
 
 fn advance(fault: &mut Fault, windows: &[&Analysis], now_ms: u64) {
@@ -267,15 +289,17 @@ fn advance(fault: &mut Fault, windows: &[&Analysis], now_ms: u64) {
         |step| windows.last().is_some_and(|longest| longest.snapshot.last_success_ms(step) > fault.last_loss_ms);
     let has_stopped = without_loss_ms >= quiet_ms.max(gap_ms.saturating_mul(2 * RECOVERING_GAPS))
         && fault.symptoms.first().is_some_and(|cause| is_used(cause.step));
+    let exposed_ms = windows.last().and_then(|longest| last_exposure_ms(fault, longest)).unwrap_or(fault.last_loss_ms);
+    let is_quiet =
+        now_ms.saturating_sub(exposed_ms) >= RECOVERING_GAPS.saturating_mul(gap_ms).clamp(RECOVERING_MS, quiet_ms);
     // A time in the future comes from a clock that has been corrected since.
     if now_ms.abs_diff(fault.last_seen_ms) >= quiet_ms
         || has_stopped
         || (has_recovered && without_loss_ms >= RESOLVED_MS)
     {
         fault.state = FaultState::Ended;
-        fault.ended_ms = fault.last_loss_ms.min(now_ms);
-    } else if has_recovered || without_loss_ms >= RECOVERING_GAPS.saturating_mul(gap_ms).clamp(RECOVERING_MS, quiet_ms)
-    {
+        fault.ended_ms = fault.affected_until_ms().min(now_ms);
+    } else if has_recovered || is_quiet {
         fault.state = FaultState::Recovering;
     }
 }

@@ -186,12 +186,10 @@ fn ordinary_events_open_no_record() {
 fn diagnose_blames_a_network_only_on_evidence() {
     use SafeStep::{CheckClock, OtherBrowser, OtherNetwork, PrivateWindow, Refresh};
     let mut site = Site::new(0);
-    for stage in [Stage::Scan, Stage::Approve, Stage::History] {
+    let all = [Refresh, OtherBrowser, PrivateWindow, CheckClock, OtherNetwork];
+    for (stage, steps) in [(Stage::Scan, &all[..]), (Stage::Approve, &[Refresh]), (Stage::History, &[Refresh])] {
         let diagnosis = site.diagnose(&report(stage, "TIMEOUT"), "Chrome");
-        assert_eq!(
-            (diagnosis.cause, &diagnosis.steps[..]),
-            (Cause::Unknown, &[Refresh, OtherBrowser, PrivateWindow, CheckClock, OtherNetwork][..])
-        );
+        assert_eq!((diagnosis.cause, &diagnosis.steps[..]), (Cause::Unknown, steps));
     }
     let unreachable = report(Stage::Open, "NETWORK");
     for (address, cause) in

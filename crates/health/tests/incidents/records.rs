@@ -5,6 +5,7 @@ use kindred_health::faults::FaultState;
 use kindred_health::snapshot::Stage;
 use kindred_health::sources;
 use kindred_health::steps::{Journey, Step, StepResult, Success, totals};
+use kindred_health::summary::JourneyState;
 
 use crate::recording::lost;
 use crate::site::{Site, User};
@@ -45,6 +46,32 @@ fn the_headline_counts_each_user_behind_a_proxy() {
         it.lose_if(it.luck < 0.5, Step::Open, "GATEWAY_ORIGIN");
     });
     assert!(headline(&site, Journey::Linking) < 0.65);
+}
+
+#[test]
+fn a_journey_is_not_called_working_after_a_failure_or_an_unusual_pause() {
+    let linking = |site: &Site| site.summary().journeys[0].state;
+    for (failures, seconds) in [(1, 16), (0, 31)] {
+        let mut site = Site::with_habit(0, |it| it.twist = None);
+        assert_eq!(linking(&site), JourneyState::Operational);
+        site.run(failures, |it| it.lose_if(true, Step::Open, "GATEWAY_ORIGIN"));
+        site.run(seconds, |it| it.scans = 0);
+        assert_eq!(linking(&site), JourneyState::Unknown);
+    }
+}
+
+#[test]
+fn a_fault_of_silences_is_dated_by_its_scans_and_recovers_when_its_release_is_withdrawn() {
+    let mut site = Site::with_habit(0, |it| it.twist = None);
+    let start_ms = site.now_ms;
+    site.run(100, |it| it.twist = (it.phone == "8.1").then(|| (Step::Answer, lost("NO_ANSWER"))));
+    let end_ms = site.now_ms;
+    let withdrawn = |it: &mut User| (it.phone, it.twist) = ("8.0", None);
+    site.run(60, withdrawn);
+    assert_eq!(site.faults[0].state, FaultState::Recovering);
+    site.run(600, withdrawn);
+    let [fault] = &site.faults[..] else { panic!("{:?}", site.faults) };
+    assert!(fault.started_ms.abs_diff(start_ms) <= 15_000 && fault.ended_ms.abs_diff(end_ms) <= 15_000, "{fault:?}");
 }
 
 #[test]

@@ -11,6 +11,7 @@ use kindred_core::cluster::registry::Registry;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::crypto::region_keys::ANY_REGION;
 use kindred_core::id::{ClusterId, ShardId};
+use kindred_store::log_writer::LogWriter;
 use kindred_wire::shards::{BoxFuture, ClusterView, LocalView};
 
 use crate::cluster::registration;
@@ -37,6 +38,7 @@ pub(crate) struct NodeView {
     pub(crate) routes: Arc<Routes>,
     pub(crate) leaders: Arc<ShardLeaders>,
     pub(crate) settings_check: Arc<SettingsCheck>,
+    pub(crate) log_writer: LogWriter,
 }
 
 impl ClusterView for NodeView {
@@ -95,7 +97,7 @@ impl ClusterView for NodeView {
             }
         }
         members.values_mut().flatten().for_each(|member| member.is_reachable = nodes.contains_key(&member.node));
-        LocalView { registry, members, nodes }
+        LocalView { registry, members, nodes, log_write_time: self.log_writer.write_time() }
     }
 }
 

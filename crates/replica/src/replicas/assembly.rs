@@ -217,6 +217,7 @@ fn view(base: &Base, host: &Host, routing: &Routing) -> NodeView {
         routes: routing.routes.clone(),
         leaders: routing.leaders.clone(),
         settings_check: host.settings_check.clone(),
+        log_writer: base.log_writer.clone(),
     }
 }
 

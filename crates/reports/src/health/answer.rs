@@ -153,15 +153,10 @@ impl<'a> Answer<'a> {
             (Verdict::Unknown, headline, "Test the service with `kindred probe`.")
         } else if snapshot.nodes_missing.is_empty() {
             let names = names(working.iter().map(|it| it.journey), "or");
-            (
-                Verdict::Healthy,
-                if unknown.is_empty() {
-                    format!("Nothing {is} wrong.")
-                } else {
-                    format!("Nothing {is} wrong with {names}.")
-                },
-                "",
-            )
+            // The last users of a period may still be waiting, and count in a later one.
+            let lead = if is_present { "Nothing is wrong" } else { "No fault was found" };
+            let headline = if unknown.is_empty() { format!("{lead}.") } else { format!("{lead} with {names}.") };
+            (Verdict::Healthy, headline, "")
         } else {
             let headline = format!("No fault {is} known, but some nodes did not answer.");
             (Verdict::Unknown, headline, "Run `kindred ctl status` to check them.")
@@ -193,7 +188,7 @@ pub fn span(fault: &Fault, now_ms: u64) -> String {
     if fault.state == FaultState::Active {
         format!("since {start} UTC")
     } else {
-        format!("from {start} to {} UTC", clock(fault.ended_ms.max(fault.last_loss_ms), fault.started_ms))
+        format!("from {start} to {} UTC", clock(fault.affected_until_ms().max(fault.ended_ms), fault.started_ms))
     }
 }
 

@@ -57,7 +57,7 @@ impl Series {
             fault.started_ms.max(whole.start)..if fault.state == FaultState::Active {
                 whole.end
             } else {
-                fault.last_loss_ms.min(whole.end)
+                fault.affected_until_ms().min(whole.end)
             }
         });
         Self { title, points: points(snapshot, &shown), usual, fault: fault.filter(|span| span.start <= span.end) }

@@ -64,7 +64,7 @@ fn the_headline_claims_only_what_the_snapshot_shows() {
             Scope::Present,
             "Nothing is wrong with linking a device. There are not enough",
         ),
-        (json!({"groups": links(50, 0)}), Scope::History, "Nothing was wrong with linking a device."),
+        (json!({"groups": links(50, 0)}), Scope::History, "No fault was found with linking a device."),
         (json!({"groups": links(0, 5)}), Scope::History, "but linking a device succeeded for 0% of users"),
         (json!({"groups": links(10, 40)}), Scope::Present, "but linking a device succeeded for 20.0% of users"),
         (json!({"groups": links(50, 0), "nodes_missing": ["a"]}), Scope::Present, "some nodes did not answer"),

@@ -1,5 +1,5 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Barrier, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -176,6 +176,47 @@ fn failure_is_reported_once_before_callbacks() {
     drop((writer, sender));
     let reported: Vec<_> = receiver.iter().collect();
     assert_eq!(reported, ["storage: gone", "0 true", "1 true", "2 true"]);
+}
+
+/// Each commit waits twice at the barrier.
+struct StallingEngine(Barrier);
+
+impl Read for StallingEngine {
+    fn get(&self, _: Column, _: &[u8]) -> Result<Option<Bytes>, Error> {
+        Ok(None)
+    }
+    fn scan(&self, _: Column, _: &[u8], _: &[u8], _: usize) -> Result<Vec<Pair>, Error> {
+        Ok(Vec::new())
+    }
+    fn last(&self, _: Column, _: &[u8], _: &[u8]) -> Result<Option<Pair>, Error> {
+        Ok(None)
+    }
+}
+
+impl Engine for StallingEngine {
+    fn commit(&self, _: Batch, _: Durability) -> Result<(), Error> {
+        self.0.wait();
+        self.0.wait();
+        Ok(())
+    }
+    fn snapshot(&self) -> Result<Box<dyn Read>, Error> {
+        FailingEngine.snapshot()
+    }
+    fn free_bytes(&self) -> Result<Option<u64>, Error> {
+        Ok(None)
+    }
+}
+
+#[test]
+fn a_write_has_a_time_only_while_it_is_in_progress() {
+    let engine = Arc::new(StallingEngine(Barrier::new(2)));
+    let writer = LogWriter::run_thread(engine.clone(), Box::new(|error| panic!("{error}"))).unwrap();
+    let written = writer.start_write(put(0, 1));
+    engine.0.wait();
+    assert!(!writer.write_time().is_zero());
+    engine.0.wait();
+    runtime().block_on(written).unwrap();
+    assert!(writer.write_time().is_zero());
 }
 
 #[test]

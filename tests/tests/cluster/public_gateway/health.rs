@@ -98,6 +98,22 @@ async fn refusals_labels_and_restarts_reach_health() {
 }
 
 #[tokio::test]
+async fn a_proxy_that_is_limited_as_one_user_is_a_fact() {
+    run_test(async {
+        let site = Site::start().await;
+        let gateway = site.gateway("--open-registration --requests-per-minute 1").await;
+        let headers = "x-forwarded-for: 192.0.2.1\r\ncontent-length: 0\r\n";
+        wait_for("the fact", async || {
+            send_request(&gateway.address, &format!("POST {OPEN}"), headers).await.unwrap();
+            let faults = site.operator.health(300).await.unwrap().faults;
+            faults.iter().any(|it| it.fact == "gateway_limits_proxy").then_some(()).ok_or(format!("{faults:?}"))
+        })
+        .await;
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_call_is_timed_by_the_gateway_and_the_node_but_counted_once() {
     run_test(async {
         let site = Site::start().await;

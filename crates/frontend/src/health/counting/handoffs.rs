@@ -30,6 +30,8 @@ const READS_PER_TURN: usize = 64;
 /// Time after which the pace of a handoff is judged, or twice that before its first chunk.
 const PACE_KNOWN_MS: u64 = 30_000;
 
+const _: () = assert!(kindred_health::limits::STALL_MS == kindred_core::limits::HANDOFF_STALL_MS);
+
 type Key = (AccountId, SessionId);
 
 /// Each with the time at which it is read next.

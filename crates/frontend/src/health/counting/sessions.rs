@@ -45,16 +45,11 @@ impl SessionCall {
         }
     }
 
-    /// Names the device that signs in, and its account if the proof does not.
-    pub(crate) fn of_device(mut self, device: Option<&Device>, account: &[u8]) -> Self {
+    /// Takes the call for a registration, a join or the start of an account recovery. It names the device, and its
+    /// account if the proof does not.
+    pub(crate) fn sign_in(mut self, device: Option<&Device>, account: &[u8]) -> SignIn {
         self.caller.app = self.caller.app.or_else(|| device.map(app_of));
-        Self { account: self.account.or_else(|| AccountId::new(account)), ..self }
-    }
-
-    /// Counts a registration, a join or the start of an account recovery, and returns its result.
-    pub(crate) fn count_sign_in<T>(self, result: Result<T, Failure>) -> Result<T, Failure> {
-        self.count(Step::SignIn, result.as_ref().err());
-        result
+        SignIn(Some(Self { account: self.account.or_else(|| AccountId::new(account)), ..self }))
     }
 
     pub(crate) fn count_renewal(mut self, result: Result<&RenewTokenReply, &Failure>) {
@@ -103,6 +98,29 @@ impl SessionCall {
     pub(crate) fn announce_unlink(self, shard: impl FnOnce(&AccountId) -> Option<ShardId>) {
         if let Some((account, request)) = self.account.zip(self.request) {
             self.monitor.callers.announce(&self.monitor, request, self.caller, &[shard(&account)]);
+        }
+    }
+}
+
+/// If it is dropped unfinished, its caller has timed out or left.
+pub(crate) struct SignIn(Option<SessionCall>);
+
+impl SignIn {
+    /// Counts the result, and returns it.
+    pub(crate) fn finish<T>(mut self, result: Result<T, Failure>) -> Result<T, Failure> {
+        self.0.take().into_iter().for_each(|call| call.count(Step::SignIn, result.as_ref().err()));
+        result
+    }
+
+    pub(crate) fn discard(mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for SignIn {
+    fn drop(&mut self) {
+        if let Some(call) = &self.0 {
+            call.count(Step::SignIn, Some(&Failure::new(Reason::OutcomeUnknown)));
         }
     }
 }
