@@ -28,6 +28,8 @@ export interface LiveState {
   /** The transient failure that the background work is retrying. */
   retrying?: Retrying;
   pairing?: Pairing;
+  /** The pairing's code is shown, but its watch has never started. */
+  isUnwatched?: boolean;
   linkRequest?: LinkRequest;
 }
 

@@ -181,3 +181,35 @@ test("the gateway's DPoP nonce does not replace that of an app on the same origi
   const { DPoP } = await phone.authorize('GET', `${proxy.url}/api`);
   expect(JSON.parse(Buffer.from(DPoP.split('.')[1], 'base64url').toString()).nonce).toBe('app');
 });
+
+test("a tab's next page has the API's nonce, until that may be stale", async () => {
+  const items = new Map<string, string>();
+  const [first, next] = [await newPhone(), await newPhone()];
+  vi.stubGlobal('document', {});
+  vi.stubGlobal('sessionStorage', { getItem: items.get.bind(items), setItem: items.set.bind(items) });
+  onTestFinished(() => void vi.unstubAllGlobals());
+  const nonce = async () => {
+    const { DPoP } = await next.authorize('GET', 'https://api.example/me');
+    return JSON.parse(Buffer.from(DPoP.split('.')[1], 'base64url').toString()).nonce;
+  };
+  await first.authorize('GET', 'https://api.example/me', { nonce: 'kept' });
+  expect(await nonce()).toBe('kept');
+  for (const key of items.keys()) items.set(key, `${Date.now() - 300_000} kept`);
+  expect(await nonce()).toBeUndefined();
+});
+
+test('a page on another origin shows its code after two calls without a preflight, and before any watch', async () => {
+  vi.stubGlobal('location', new URL('https://app.example.com'));
+  onTestFinished(() => void vi.unstubAllGlobals());
+  const sent: string[] = [];
+  const send: typeof fetch = (input, init) => {
+    const url = new URL(input as string);
+    if (url.pathname.endsWith('WatchTicket')) return new Promise(() => {});
+    sent.push(`${url.pathname.split('/').pop()} ${[...new Headers(init?.headers)].join()}`);
+    return fetch(input, init);
+  };
+  const laptop = await open('laptop', { fetch: send });
+  laptop.link().catch(() => {});
+  await vi.waitFor(() => expect(laptop.state.pairing?.qr).toBeDefined(), 30_000);
+  expect(sent).toEqual(['GetNonce content-type,text/plain', 'OpenTicket content-type,text/plain']);
+});

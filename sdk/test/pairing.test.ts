@@ -150,7 +150,7 @@ test('tabs that start at once share a key, a ticket and a stream, and one takes 
   const offers = await Promise.all(tabs.map(offer));
   expect(new Set(offers.map(({ qr }) => qr)).size).toBe(1);
   expect(new Set(proxy.requests(Pairing.method.openTicket).map(({ proof }) => String(proof!.requestId))).size).toBe(1);
-  expect(proxy.streams('WatchTicket')).toBe(1);
+  await expect.poll(() => proxy.streams('WatchTicket')).toBe(1);
 
   await tabs[0].close();
   const { id } = await (await phone.scan(offers[0].qr)).approve();

@@ -33,7 +33,7 @@ export function leadOrFollow(ctx: Context, work: PhaseWork, signal: AbortSignal)
 /** Repeats the current phase's work until the signal aborts. No error ends it, because none is a sign-out. */
 async function keepRunning(ctx: Context, work: PhaseWork, publish: Publish, signal: AbortSignal): Promise<never> {
   const observer: CallObserver = {
-    onOpen: () => publish({ connection: 'online', failure: undefined, retrying: undefined }),
+    onOpen: () => publish({ connection: 'online', failure: undefined, retrying: undefined, isUnwatched: undefined }),
     onRetry: (error, retryAt) => publish({ connection: 'reconnecting', retrying: { ...toFailure(error), retryAt } }),
   };
   const backoff = new Backoff();

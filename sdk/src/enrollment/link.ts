@@ -70,7 +70,7 @@ export async function link(ctx: Context, options: LinkOptions, signal: AbortSign
         // Only the wait for the owner is exempt from the default deadline.
         (signal) =>
           new Scope([signal], options.timeoutMs ?? ctx.timeoutMs).run(forever).catch((error: unknown) => {
-            if (!shown) throw error;
+            if (!shown || ctx.live.value.isUnwatched) throw error;
             return forever(signal);
           }),
       ]);

@@ -31,10 +31,11 @@ export function companionCall<M extends DescMethod>(
   return ctx.proofs.call(method, { ...request, topic: 'own-ticket', signer: () => ({ key, requestId }) });
 }
 
-export function openingPairing({ account }: PairingPhase): Pairing {
+export function openingPairing({ account, ticket }: PairingPhase): Pairing {
   return {
     method: account === undefined ? 'qr' : 'code',
     step: 'opening',
+    ticket,
     account: account || undefined,
     contested: false,
   };
@@ -73,8 +74,7 @@ export async function runPairing(
   try {
     if (phase.isCancelled && !(await isLinkedDespiteCancel(ctx, phase, signal))) throw cancelled();
     if (isNew) phase = await openTicket(ctx, phase, publish, observer, signal);
-    const { ticket = '' } = phase;
-    await storeLink(ctx, phase, await watchTicket(ctx, { ...phase, ticket, isNew }, publish, observer, signal));
+    await storeLink(ctx, phase, await watchTicket(ctx, phase, isNew, publish, observer, signal));
   } catch (error) {
     if (signal.aborted || !(error instanceof KindredError) || hasReason(error, 'STORAGE_FAILED')) throw error;
     // A ticket that was displayed may be approved by now, and only its watch gets the envelope.
@@ -148,10 +148,11 @@ async function openTicket(
   const region = /kindred:\/\/link\/1\?.*&g=([\w.-]*)/.exec(reply.qrPayload)?.[1];
   const opened = { ...phase, ticket: hex(reply.ticket), region, policyVersion: Number(reply.policyVersion) };
   await ctx.store.updatePhase(phase, () => opened);
-  // The watch would deliver the first offer only at the end of its first stream.
-  if (!ctx.gateway.canStream && reply.ticketTtlMs > 0n) {
-    const expiresAt = fromNow(reply.ticketTtlMs);
-    publish({ pairing: { ...openingPairing(phase), ticket: opened.ticket, ...toOffer(reply), expiresAt } });
+  // The code can be scanned before the watch has started, which then gets the scan.
+  if (reply.ticketTtlMs > 0n) {
+    const pairing = { ...openingPairing(opened), ...toOffer(reply), expiresAt: fromNow(reply.ticketTtlMs) };
+    observer.onOpen?.();
+    publish({ pairing, isUnwatched: true });
   }
   return opened;
 }
@@ -162,22 +163,23 @@ function toOffer({ qrPayload, code, referenceTtlMs }: pb.Offered | pb.OpenTicket
 
 async function watchTicket(
   ctx: Context,
-  phase: PairingPhase & { ticket: string; isNew: boolean },
+  phase: PairingPhase,
+  isNew: boolean,
   publish: Publish,
   observer: CallObserver,
   signal: AbortSignal,
 ): Promise<pb.Linked> {
-  const ticket = fromHex(phase.ticket);
+  const ticket = fromHex(phase.ticket ?? '');
   const match = await matchNumber(publicKeyOf(ctx.key), ticket);
   // With the version that this tab has seen, the node may answer from its own replica.
-  const headers = new Headers(phase.isNew ? { [TICKET_VERSION_HEADER]: '1' } : {});
+  const headers = new Headers(isNew ? { [TICKET_VERSION_HEADER]: '1' } : {});
   const call = companionCall(ctx, pb.Pairing.method.watchTicket, {
     ticket,
     headers,
     args: ticketArguments(ticket),
     message: (proof) => ({ ticket, access: { case: 'proof' as const, value: proof } }),
   });
-  let pairing: Pairing = { ...openingPairing(phase), ticket: phase.ticket };
+  let pairing = openingPairing(phase);
   for await (const { event, ticketTtlMs, ticketVersion } of ctx.gateway.watch(call, signal, observer)) {
     headers.set(TICKET_VERSION_HEADER, String(ticketVersion));
     if (event.case === 'linked') return event.value;

@@ -41,8 +41,13 @@ export function withLabels(gateway: URL, send: Fetch, options: KindredOptions): 
       for (const [name, value] of extra.slice(0, count)) headers.set(name, value);
       return send(input, { ...init, headers });
     };
-  const isCrossOrigin = typeof location !== 'undefined' && location.origin !== gateway.origin;
-  return isCrossOrigin ? withCorsFallback(sendWith, extra.length) : sendWith(extra.length);
+  if (typeof location === 'undefined' || location.origin === gateway.origin) return sendWith(extra.length);
+  const sendWithAllowed = withCorsFallback(sendWith, extra.length);
+  // A call in plain text avoids a preflight, which any further header would cause.
+  return (input, init) =>
+    new Headers(init?.headers).get('content-type') === 'text/plain'
+      ? send(`${input as string}?${new URLSearchParams(extra).toString()}`, init)
+      : sendWithAllowed(input, init);
 }
 
 /**

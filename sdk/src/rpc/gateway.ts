@@ -39,7 +39,7 @@ export class Gateway {
   dpopNonce?: string;
   readonly #retryingCalls = new Map<object, Retrying>();
   readonly #transport: Transport;
-  readonly #polling = new Polling(() => this.canStream);
+  readonly #polling = new Polling();
 
   constructor(url: URL, send: Fetch, tombstone?: TombstoneType) {
     this.url = url.origin + url.pathname.replace(/\/$/, '');
@@ -128,7 +128,8 @@ export class Gateway {
     for (;;) {
       const attempt = new Scope([signal], ATTEMPT_TIMEOUT_MS);
       const times: StreamTimes = {};
-      let [streamMs, firstEventMs]: (number | undefined)[] = [];
+      let streamMs: number | undefined;
+      let firstEventMs: number | undefined;
       let isSent = false;
       // A stream that breaks right after it opens must not be reopened at full speed.
       const resetIfStable = () =>
@@ -137,7 +138,7 @@ export class Gateway {
         const prepared = await this.#prepare(call, attempt.signal);
         const headers = new Headers(prepared.headers);
         // The calls of `prepare` may be the first to show that `fetch` cannot stream.
-        streamMs = this.#polling.streamMs(call.method, isResumed);
+        streamMs = this.#polling.streamMs(call.method, this.canStream, isResumed);
         firstEventMs = streamMs ? undefined : this.#polling.firstEventMs(call.method);
         if (streamMs) headers.set('kindred-stream-ms', String(streamMs));
         attempt.setDeadline(firstEventMs ?? ATTEMPT_TIMEOUT_MS);

@@ -56,9 +56,13 @@ export class Transport {
     init: HeadersInit | undefined,
     signal: AbortSignal,
   ): Promise<Reply<M>> {
-    const [url, headers, body] = [`${this.url}/${methodName(method)}`, new Headers(init), encode(method, message)];
-    headers.set('content-type', 'application/grpc-web+proto');
-    headers.set('x-grpc-web', '1');
+    const url = `${this.url}/${methodName(method)}`;
+    const headers = new Headers(init);
+    const body = encode(method, message);
+    // A browser asks another origin before it sends gRPC's type, which would double the round trips to a QR code.
+    const isForeign = typeof location !== 'undefined' && !url.startsWith(`${location.origin}/`);
+    const isPlain = isForeign && ['GetNonce', 'OpenTicket'].includes(method.name);
+    headers.set('content-type', isPlain ? 'text/plain' : 'application/grpc-web+proto');
     try {
       const request = { method: 'POST', headers, body, signal, redirect: 'error' } as const;
       const response = await abortable(signal, () => this.send(url, request));

@@ -22,13 +22,11 @@ export class Polling {
   #untilMs = 0;
   #holdsHeaders = false;
 
-  constructor(private readonly canStream: () => boolean) {}
-
   /** The length of the stream to ask for, or undefined for an endless one. `isResumed` is false after a failure. */
-  streamMs(method: DescMethod, isResumed: boolean): number | undefined {
-    if (this.canStream() && performance.now() >= this.#untilMs) return undefined;
+  streamMs(method: DescMethod, canStream: boolean, isResumed: boolean): number | undefined {
+    if (canStream && performance.now() >= this.#untilMs) return undefined;
     // Only the end of the first stream shows that the device is online, and what is pending.
-    if (!this.canStream() && !isResumed) return SHORTEST_STREAM_MS;
+    if (!canStream && !isResumed) return SHORTEST_STREAM_MS;
     return beginsWithEvent(method) ? SHORT_STREAM_MS : ACCOUNT_STREAM_MS;
   }
 
@@ -40,7 +38,8 @@ export class Polling {
   /** An endless stream has timed out. Every watch has an event before that, unless something holds it back. */
   timedOut({ openedMs, firstEventMs }: StreamTimes): void {
     if (firstEventMs !== undefined) return;
-    [this.#untilMs, this.#holdsHeaders] = [performance.now() + POLLING_MS, openedMs === undefined];
+    this.#untilMs = performance.now() + POLLING_MS;
+    this.#holdsHeaders = openedMs === undefined;
   }
 
   /** A short stream has ended. If its start arrived well before its end, the cause was an outage and not a proxy. */

@@ -6,6 +6,7 @@ import { KindredError } from '../errors.js';
 import type { Call } from '../rpc/gateway.js';
 import { methodName } from '../rpc/grpc-web.js';
 import type { Identity } from './identity.js';
+import { savedNonce, saveNonce } from './kept-nonces.js';
 import { isPolyfill, send } from './send.js';
 import { applyTombstone } from './sign-out.js';
 import type { Token, Tokens } from './tokens.js';
@@ -31,12 +32,17 @@ function isGatewayMethod(ctx: Context, url: URL): boolean {
 }
 
 function dpopNonceFor(ctx: Context, url: URL): string | undefined {
-  return isGatewayMethod(ctx, url) ? ctx.gateway.dpopNonce : ctx.dpopNonces.get(url.origin);
+  return isGatewayMethod(ctx, url) ? ctx.gateway.dpopNonce : (ctx.dpopNonces.get(url.origin) ?? savedNonce(url.origin));
 }
 
 export function keepDpopNonce(ctx: Context, url: URL, nonce: string | null | undefined): void {
-  if (!isGatewayMethod(ctx, url)) ctx.dpopNonces.set(url.origin, nonce);
-  else if (nonce) ctx.gateway.dpopNonce = nonce;
+  if (!nonce) return;
+  if (isGatewayMethod(ctx, url)) {
+    ctx.gateway.dpopNonce = nonce;
+  } else {
+    ctx.dpopNonces.set(url.origin, nonce);
+    saveNonce(url.origin, nonce);
+  }
 }
 
 export async function authorize(

@@ -9,6 +9,7 @@ pub(crate) mod origin;
 mod paced;
 pub(crate) mod pacer;
 mod rejection;
+mod simple;
 pub(crate) mod spot_check;
 
 use std::convert::Infallible;
@@ -25,6 +26,7 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Version};
 use http_body::Body as _;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
+use kindred_health::facts::FactKind;
 use kindred_http::budget::Claim;
 use kindred_wire::calls::REQUEST_BYTES_MAX;
 use tokio::time::timeout;
@@ -107,7 +109,8 @@ pub(crate) async fn respond(
     closing: CancellationToken,
     claim: Claim,
 ) -> Response {
-    let (parts, body) = request.into_parts();
+    let (mut parts, body) = request.into_parts();
+    simple::normalize(&mut parts);
     let protocol = Protocol::of(&parts);
     let is_https = state.tls.is_some() || peer.forwards_https(&parts.headers);
     let url = state.config.public_url.as_ref().map(|urls| urls.for_request(&parts));
@@ -144,7 +147,13 @@ impl Context {
     fn reject(&self, request: &Parts, why: Rejection) -> Response {
         if let Some(refused) = why.refused() {
             let user = User { headers: &request.headers, address: self.client, account: None };
-            self.state.counts.refusal(user, step_of(request.uri.path(), user.headers), &refused);
+            let State { config, counts, env, sightings, .. } = &*self.state;
+            let is_loss = counts.refusal(user, step_of(request.uri.path(), user.headers), &refused);
+            let is_of_proxy =
+                client::is_private(self.client) && self.peer.hides_client(user.headers, &config.trusted_proxies);
+            if is_loss && is_of_proxy && matches!(why, Rejection::Rate(_)) {
+                sightings.record(FactKind::GatewayLimitsProxy, env.clock.monotonic_ms(), self.client.to_string());
+            }
         }
         why.into_response(self.protocol, request.version)
     }
