@@ -74,12 +74,15 @@ test("an unlink ends one browser's cookie, and after a logout the next visit nee
   await page.goto(`${url}/login`);
   await shows(page, 'This code changes', 'desktop');
   await page.reload();
+  const finishes: number[] = [];
+  page.on('response', (response) => response.url().endsWith('/finish') && finishes.push(response.status()));
   const { id, name, request } = await scanAndApprove(page, phone);
   expect(name).toBe('Wiki in Chrome on Windows');
   expect(request.context?.origin).toBe(provider.issuer);
   await shows(page, accountOf(phone));
+  expect(finishes).not.toContain(401);
   await page.goto(provider.issuer);
-  expect(await page.evaluate('sessionStorage.length')).toBe(0);
+  expect(await page.evaluate('Object.keys(sessionStorage)')).toEqual([`kindred/dpop-nonce/${provider.issuer}`]);
   await other.goto(`${url}/login`);
   await scanAndApprove(other, phone);
   await shows(other, accountOf(phone));

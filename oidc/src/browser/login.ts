@@ -53,6 +53,7 @@ interface Reply {
 
 async function finish(kindred: Kindred): Promise<void> {
   const url = new URL(`${settings.uid}/finish`, location.href).href;
+  await kindred.authorize('POST', url, { nonce: settings.nonce, timeoutMs: RETRY_MS }).catch(() => {});
   for (let attempt = 1; ; attempt++) {
     const reply = await kindred
       .fetch(url, { method: 'POST', signal: AbortSignal.timeout(FINISH_TIMEOUT_MS) })

@@ -9,6 +9,8 @@ export interface LoginSettings {
   isDeviceGrant: boolean;
   lifetimeMs: number;
   remainingMs: number;
+  /** For the proof of the approval, which would otherwise be refused once to get it. */
+  nonce: string | null;
 }
 
 export function loginPage(app: string, settings: LoginSettings): string {

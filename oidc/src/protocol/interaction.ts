@@ -57,9 +57,10 @@ export class Interactions {
     };
   }
 
-  #show(ctx: KoaContextWithOIDC, { interaction, client, deviceName, lifetimeMs }: Attempt): void {
+  async #show(ctx: KoaContextWithOIDC, { interaction, client, deviceName, lifetimeMs }: Attempt): Promise<void> {
     if (interaction.result) return ctx.redirect(interaction.returnTo);
-    const { config } = this.services;
+    const { config, kindred } = this.services;
+    const challenge = await kindred.fetch(() => new Response())(new Request(ctx.href));
     ctx.body = loginPage(client.client_name, {
       uid: interaction.uid,
       gateway: config.kindred.gateway_url,
@@ -67,6 +68,7 @@ export class Interactions {
       isDeviceGrant: interaction.deviceCode !== undefined,
       lifetimeMs,
       remainingMs: interaction.exp * SECOND_MS - Date.now(),
+      nonce: challenge.headers.get('dpop-nonce'),
     });
   }
 
