@@ -215,9 +215,8 @@ impl Conclusion {
             (Cause::LocalState | Cause::Unknown, ErrorKind::Proof | ErrorKind::State | ErrorKind::Refused) => {
                 &[Refresh]
             }
-            (Cause::Unknown, _) if report.is_timeout() && matches!(report.stage, Stage::Approve | Stage::History) => {
-                &[Refresh]
-            }
+            // The scan has arrived, and only the phone can answer it.
+            (Cause::Unknown, _) if report.is_timeout() && report.stage == Stage::Approve => &[Refresh],
             (Cause::LocalState | Cause::Unknown, ErrorKind::Storage) => &[Refresh, OtherBrowser],
             (Cause::LocalNetwork | Cause::LocalState | Cause::Unknown, _) => {
                 &[Refresh, OtherBrowser, PrivateWindow, CheckClock, OtherNetwork]

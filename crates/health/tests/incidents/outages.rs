@@ -187,7 +187,7 @@ fn diagnose_blames_a_network_only_on_evidence() {
     use SafeStep::{CheckClock, OtherBrowser, OtherNetwork, PrivateWindow, Refresh};
     let mut site = Site::new(0);
     let all = [Refresh, OtherBrowser, PrivateWindow, CheckClock, OtherNetwork];
-    for (stage, steps) in [(Stage::Scan, &all[..]), (Stage::Approve, &[Refresh]), (Stage::History, &[Refresh])] {
+    for (stage, steps) in [(Stage::Scan, &all[..]), (Stage::Approve, &[Refresh]), (Stage::History, &all)] {
         let diagnosis = site.diagnose(&report(stage, "TIMEOUT"), "Chrome");
         assert_eq!((diagnosis.cause, &diagnosis.steps[..]), (Cause::Unknown, steps));
     }
