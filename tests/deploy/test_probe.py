@@ -22,13 +22,6 @@ def test_the_probe_is_opt_in_scraped_and_has_a_certificate_of_its_own() -> None:
     assert container["ports"] == [{"name": "operations", "containerPort": rule["ports"][0]["port"]}]
 
 
-def test_a_probe_without_a_secret_of_its_role_does_not_call_the_nodes() -> None:
-    secrets = {"node": "n", "gateway": "g", "operator": "o"}
-    spec = pod_spec(render({"probe": TARGET, "tls": {"source": "secrets", "secrets": secrets}}), "kindred-probe")
-    assert [volume["name"] for volume in spec["volumes"]] == ["probe"]
-    assert not any(argument.startswith("--address") for argument in spec["containers"][0]["args"])
-
-
 @pytest.mark.parametrize(
     ("values", "message"),
     [

@@ -131,9 +131,14 @@ test('one phone release scans and never approves', SLOW, async () => {
     return { ...user, outcome };
   };
   // Some users always give up.
-  const abandoned = await times(6, () => scanOnly('8.0.0'));
-  const [healthy] = await times(24, () => linked(newUser(site)));
-  await Promise.all(abandoned.map(({ outcome }) => refusal(outcome)));
+  const outcomes: Promise<unknown>[] = [];
+  const [, healthy] = await times(30, async (index) => {
+    if (index % 5 > 0) return linked(newUser(site));
+    const user = await scanOnly('8.0.0');
+    outcomes.push(refusal(user.outcome));
+    return user;
+  });
+  await Promise.all(outcomes);
   await expectHealthy(site, healthy.companion);
 
   const [user] = await times(24, () => scanOnly('8.1.0'));

@@ -8,10 +8,15 @@ import { Proxy } from '../support/servers.js';
 test('a ticket that expired and was removed while its device was away', { timeout: 240_000 }, async () => {
   await usePolicy('qr_ticket_ttl = "5s"');
   const [proxy, storage, phone] = [await Proxy.start(), memoryStorage(), await newPhone()];
-  const [offline, closed] = [await open('offline', { url: proxy.url }), await open('closed', { storage })];
+  let isWatched = false;
+  const send: typeof fetch = (url, init) =>
+    fetch(url, init).finally(() => (isWatched ||= String(url).endsWith('/WatchTicket')));
+  const offline = await open('offline', { url: proxy.url, fetch: send });
+  const closed = await open('closed', { storage });
   const left = await offer(closed);
   await closed.close();
   const watched = await offer(offline);
+  await expect.poll(() => isWatched).toBe(true);
   proxy.goDown();
   const { ticket, expiresAt } = offline.state.pairing!;
   await expect.poll(() => Date.now()).toBeGreaterThan(expiresAt! + 5_000);
