@@ -194,7 +194,9 @@ test('a login page is the same for an account that exists and for one that does 
   async function pageFor(account: string): Promise<string> {
     const visitor = new Visitor();
     const url = await visitor.authorize(wiki, { login_hint: account });
-    return (await visitor.read(url)).replaceAll(url.pathname.split('/').at(-1)!, '').replace(/:\d+\}/, '');
+    const page = await visitor.read(url);
+    // The last settings depend only on the time.
+    return page.replaceAll(url.pathname.split('/').at(-1)!, '').replace(/remainingMs[^}]+/, '');
   }
   expect(await pageFor(accountOf(phone))).toBe(await pageFor('nobody@example.com'));
 });
